@@ -82,7 +82,7 @@ in
 {
   config = lib.mkIf cfg.enable {
     assertions =
-      homeserver
+      lib.optionals (!derived.hasAccounts) homeserver
       ++ database
       ++ oldPostgres
       ++ sharedKey

@@ -37,7 +37,16 @@ rec {
   registrationFile = "${registrationDirectory}/registration.yaml";
 
   # The group that may read the registration.
-  registrationGroup = if synapse.enable then "matrix-synapse" else user;
+  registrationGroup = if synapse.enable && !hasAccounts then "matrix-synapse" else user;
+
+  # With ordinary Matrix accounts the bridge is no appservice. The registration's unit then only
+  # generates the encryption key.
+  hasAccounts = accountServers != [ ];
+  accountServers = lib.unique (
+    map (account: lib.concatStringsSep ":" (lib.tail (lib.splitString ":" account))) (
+      lib.remove null (lib.catAttrs "account" (lib.attrValues cfg.agents))
+    )
+  );
 
   # Synapse on SQLite reuses transaction ids after a restart.
   synapseOnSqlite = synapse.enable && synapse.settings.database.name == "sqlite3";
@@ -45,11 +54,12 @@ rec {
   isSecondWorker = cfg.settings.takes_transactions != null && !cfg.settings.takes_transactions;
 
   # Secrets that are given as files, or generated at first boot if null.
-  tokens = {
-    as-token = cfg.asTokenFile;
-    hs-token = cfg.hsTokenFile;
-  }
-  // lib.optionalAttrs cfg.encryption.enable { encryption-key = cfg.encryption.keyFile; };
+  tokens =
+    lib.optionalAttrs (!hasAccounts) {
+      as-token = cfg.asTokenFile;
+      hs-token = cfg.hsTokenFile;
+    }
+    // lib.optionalAttrs cfg.encryption.enable { encryption-key = cfg.encryption.keyFile; };
   given = withoutNulls tokens;
   made = lib.attrNames (lib.filterAttrs (_: file: file == null) tokens);
   tokenFile = name: given.${name} or "${state}/${name}";
@@ -64,6 +74,8 @@ rec {
       token_file = options.tokenFile;
       api_key_file = options.apiKeyFile;
       oauth_client_secret_file = options.oauthClientSecretFile;
+      account_password_file = options.accountPasswordFile;
+      account_token_file = options.accountTokenFile;
     };
   credentialName =
     agent: key: "agent-${agent}" + lib.optionalString (key != "token_file") ".${key}";
@@ -95,9 +107,7 @@ rec {
     // lib.optionalAttrs (cfg.database.urlFile != null) { database = cfg.database.urlFile; }
     // agentCredentials
     // hookCredentials
-    // {
-      former-ghosts = ghostsFile;
-    };
+    // lib.optionalAttrs (!hasAccounts) { former-ghosts = ghostsFile; };
 
   # systemd does not start a unit that lacks a credential. With these fallbacks, a missing file
   # stops only its webhook or its agent. corral-rotate restarts the bridge when the file is back.
@@ -105,7 +115,7 @@ rec {
     map (name: "${name}:\\n") (
       lib.attrNames (lib.filterAttrs (_: isOperators) (agentCredentials // hookCredentials))
     )
-    ++ [ "former-ghosts:[]" ];
+    ++ lib.optional (!hasAccounts) "former-ghosts:[]";
   isOperators = file: file != null && !lib.hasPrefix "${gateway.tokens}/" file;
 
   # The encryption key is not watched: stored keys cannot be read with another one.
@@ -127,6 +137,8 @@ rec {
         "tokenFile"
         "apiKeyFile"
         "oauthClientSecretFile"
+        "accountPasswordFile"
+        "accountTokenFile"
       ]
     )
     // lib.mapAttrs (key: _: "/run/credentials/${unit}.service/${credentialName agent key}") (
@@ -137,7 +149,7 @@ rec {
     builtins.toJSON (
       withoutNulls { time_zone = config.time.timeZone; }
       // withoutUnset cfg.settings
-      // {
+      // withoutNulls {
         homeserver_url = cfg.homeserver.url;
         server_name = cfg.homeserver.domain;
         agents = lib.mapAttrs agentSettings agents;

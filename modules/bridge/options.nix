@@ -12,6 +12,9 @@ let
   derived = import ./derived.nix { inherit lib config; };
   synapse = config.services.matrix-synapse;
   synapseUrl = (import ../common/synapse.nix { inherit lib config; }).url;
+  # The password of an account on another server must not go to this one.
+  usesLocalSynapse =
+    synapse.enable && lib.all (name: name == synapse.settings.server_name) derived.accountServers;
 
   inherit (import ../common/settings-options.nix { inherit lib; }) optionsOf schemas;
   file =
@@ -40,6 +43,10 @@ let
         keepDefault = true;
         example = [ "@*:example.org" ];
       };
+      account.description = ''
+        User id of an ordinary Matrix account that the agent uses instead of a ghost. Either every
+        agent has one, or none. The bridge then needs no registration and no homeserver of your own.
+      '';
       avatar.nixType = types.either types.path types.str;
       budget.example.runs = 100;
       idempotent.keepDefault = true;
@@ -58,6 +65,12 @@ let
       apiKeyFile = file "/run/secrets/scout-key" "File that holds the agent's API key.";
       oauthClientSecretFile = file "/run/secrets/scout-oauth" ''
         File that holds the OAuth2 client secret.
+      '';
+      accountPasswordFile = file "/run/secrets/scout-password" ''
+        File that holds the password of `account`. The bridge gets it as a systemd credential.
+      '';
+      accountTokenFile = file "/run/secrets/scout-access-token" ''
+        File that holds an access token of `account`, in place of the password.
       '';
     };
 
@@ -115,17 +128,20 @@ in
     homeserver = {
       url = mkOption {
         type = types.nullOr (types.strMatching "https?://.+");
-        default = if synapse.enable then synapseUrl else null;
+        default = if usesLocalSynapse then synapseUrl else null;
         defaultText = lib.literalMD "the client listener of a local Synapse";
         example = "https://matrix.example.org";
-        description = "The base address of the homeserver's client API.";
+        description = ''
+          The base address of the homeserver's client API. With accounts on another server it is
+          optional, and found through `.well-known`.
+        '';
       };
       domain = mkOption {
         type = types.nullOr types.nonEmptyStr;
-        default = if synapse.enable then synapse.settings.server_name else null;
+        default = if usesLocalSynapse then synapse.settings.server_name else null;
         defaultText = lib.literalMD "the `server_name` of a local Synapse";
         example = "example.org";
-        description = "Server name of the homeserver, as in user ids.";
+        description = "Server name of the homeserver, as in user ids. Optional with accounts.";
       };
     };
 

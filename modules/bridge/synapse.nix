@@ -21,7 +21,7 @@ let
       ${builtins.readFile ./synapse.sh}'';
 in
 {
-  config = lib.mkIf (config.services.a2a-bridge.enable && synapse.enable) {
+  config = lib.mkIf (config.services.a2a-bridge.enable && synapse.enable && !derived.hasAccounts) {
     services.matrix-synapse.settings.app_service_config_files = [ copy ];
 
     systemd.services = {

@@ -80,7 +80,11 @@ in
 
     systemd.services = {
       ${derived.registrationUnit} = {
-        description = "Generate the bridge's tokens and registration";
+        description =
+          if derived.hasAccounts then
+            "Generate the bridge's encryption key"
+          else
+            "Generate the bridge's tokens and registration";
         # A restart propagates to dependent units. A stop and a start would leave them stopped.
         stopIfChanged = false;
         startLimitIntervalSec = 0;
@@ -100,11 +104,13 @@ in
           lib.genAttrs derived.made derived.tokenFile
         );
         unitConfig.RequiresMountsFor = [ derived.state ];
-        script = lib.concatMapStrings builtins.readFile [
-          ../common/make-tokens.sh
-          ./ghosts.sh
-          ./registration.sh
-        ];
+        script = lib.concatMapStrings builtins.readFile (
+          [ ../common/make-tokens.sh ]
+          ++ lib.optionals (!derived.hasAccounts) [
+            ./ghosts.sh
+            ./registration.sh
+          ]
+        );
         serviceConfig = hardening // {
           Type = "oneshot";
           RemainAfterExit = true;
