@@ -33,6 +33,20 @@ groups:
           summary: '{{ $value }} mentions ended {{ $labels.state }}; review them.'
           runbook: docs/runbooks/bridge-job-unresolved.md
 
+      - alert: BridgeAgentFailing
+        expr: bridge_failed_runs >= 3
+        labels: { severity: critical }
+        annotations:
+          summary: The last {{ $value }} runs of {{ $labels.agent }} failed.
+          runbook: docs/runbooks/agent-failing.md
+
+      - alert: BridgeDiskNearlyFull
+        expr: bridge_disks_nearly_full > 0
+        labels: { severity: critical }
+        annotations:
+          summary: A disk in watched_disks is nearly full.
+          runbook: docs/runbooks/disk-nearly-full.md
+
       - alert: BridgeQueueFull
         expr: increase(bridge_queue_full_total[15m]) > 0
         labels: { severity: warning }

@@ -35,6 +35,20 @@ groups:
           summary: The runner of {{ $labels.agent }} is down, so no turn can start.
           runbook: docs/runbooks/runner-down.md
 
+      - alert: CowboyAgentFailing
+        expr: cowboy_failed_runs >= 3
+        labels: { severity: critical }
+        annotations:
+          summary: The last {{ $value }} runs of {{ $labels.agent }}/{{ $labels.source }} failed.
+          runbook: docs/runbooks/agent-failing.md
+
+      - alert: CowboyDiskNearlyFull
+        expr: max by (agent) (cowboy_disk_nearly_full) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The ledger's disk of {{ $labels.agent }} is nearly full.
+          runbook: docs/runbooks/disk-nearly-full.md
+
       - alert: CowboyMessageUnanswered
         expr: cowboy_oldest_unanswered_seconds > 1800
         for: 5m

@@ -13,6 +13,8 @@
   };
 
   services.a2a-bridge.settings = {
+    # Gets a message when a fault begins and when it ends.
+    operator = "@alice:matrix.example.org";
     # One sender's waiting messages become one turn, and a busy agent holds up no other.
     merge_messages = true;
     order = "conversation";

@@ -123,7 +123,9 @@ CANCEL: Final = RoomCommand(
     "`!cancel` or `stop`: cancel your request (or react to it with \N{CROSS MARK})",
     pattern=f"{CANCEL_PATTERN}.*",
 )
-RETRY: Final = RoomCommand("!retry", "`!retry`: run your request again if its outcome is unknown")
+RETRY: Final = RoomCommand(
+    "!retry", "`!retry`: run your request again after a failure or an unknown outcome"
+)
 SCHEDULE: Final = RoomCommand(
     "!schedule",
     "`!schedule in 2h TEXT`, `!schedules`, `!unschedule`: ask later, or regularly",

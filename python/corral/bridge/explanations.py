@@ -97,6 +97,8 @@ def _describe_lease(row: Row) -> str:
 
 def _describe_ended_job(row: Row) -> list[str]:
     lines = [f"It ended {row['terminal_at']}: {row['reason']}."]
+    if row.get("cause"):
+        lines.append(f"Cause: {row['cause']}")
     if row["error_code"]:
         lines.append(f"Cause: {row['error_code']}.")
     if row["canceled_by"] and row["reason"] in ("canceled", "task_canceled"):

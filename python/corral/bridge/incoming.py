@@ -187,6 +187,8 @@ class NoticeKind(StrEnum):
     COMMAND_EDITED = "command_edited"
     REACTION_UNENCRYPTED = "reaction_unencrypted"
     SCHEDULE = "schedule"  # its text is stored with it
+    HELD = "held"  # likewise
+    ALERT = "alert"  # likewise; it never expires
 
 
 @dataclass(frozen=True, slots=True)

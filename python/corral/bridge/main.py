@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 import click
 
 from corral import __version__
-from corral.bridge.cli import budgets, card, encryption, jobs, schedules, users, webhooks
+from corral.bridge.cli import budgets, card, encryption, faults, jobs, schedules, users, webhooks
 from corral.core.cli import (
     Output,
     ProgramGroup,
@@ -158,6 +158,7 @@ for _command in (
     schedules.schedules,
     users.create_users,
     budgets.budgets,
+    faults.report,
     webhooks.webhooks,
 ):
     cli.add_command(_command)

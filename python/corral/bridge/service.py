@@ -18,6 +18,8 @@ from corral.bridge.a2a.target import OAuthClient
 from corral.bridge.a2a.target import Target as AgentTarget
 from corral.bridge.account.service import AccountIntake, locate_homeserver, record_accounts
 from corral.bridge.account.session import Account, open_accounts
+from corral.bridge.alerts.operator_room import OperatorRoom
+from corral.bridge.alerts.watch import AlertWatch
 from corral.bridge.appservice import catchup, events, server
 from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.catchup import CatchUp
@@ -47,6 +49,7 @@ from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
+from corral.bridge.matrix.room_names import RoomNames
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.loop import Scheduler
@@ -222,7 +225,9 @@ class Bridge:
         self.notifier = notifier or Notifier.from_environment()
         self.target = Target(settings.database.get_secret_value(), settings.database_pooled)
         self.metrics = Metrics("bridge")
-        self.counts = JobMetrics(self.metrics, settings.budgets)
+        self.counts = JobMetrics(
+            self.metrics, settings.budgets, settings.agents, settings.watched_disks
+        )
         self.replica = Replica(self.target, self._on_role_change)
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
@@ -342,6 +347,19 @@ class Bridge:
         scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set)
         return [lambda: schedules.run(active), lambda: scheduler.run(active, schedules.current)]
 
+    def _build_watchers(self, notices: RoomNotices) -> list[Loop]:
+        """Room names and alerts are kept by the process that accepts transactions."""
+        settings, active = self.settings, self.replica.active
+        matrix = notices.ledger, notices.client, notices.directory
+        loops: list[Loop] = [lambda: RoomNames(*matrix).run(active)]
+        if settings.operator:
+            room = OperatorRoom(settings.operator, *matrix)
+            watch = AlertWatch(settings, notices.ledger, room, notices.wake.set)
+            loops.append(lambda: watch.run(active))
+        elif settings.heartbeat_url:
+            _log.warning("heartbeat_url is not requested without an operator")
+        return loops
+
     def _build_late_watcher(self, ledger: Ledger, agents: HttpAgents) -> Loop:
         settings, refusal = self.settings, self._access.access_refusal
         watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts)
@@ -394,7 +412,7 @@ class Bridge:
             loops += self._build_account_intake(ledger, intake, joining)
         else:
             loops += self._build_catch_up(rooms, intake, joining)
-        loops += self._build_scheduler(notices)
+        loops += self._build_scheduler(notices) + self._build_watchers(notices)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
         return intake, loops

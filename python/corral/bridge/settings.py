@@ -330,6 +330,23 @@ class BridgeSettings(ServiceSettings):
     loop_gap_s: float = Field(
         default=20.0, gt=0, le=3_600, description="A reply within this time counts as quick."
     )
+    operator: str | None = Field(
+        default=None,
+        pattern=r"^(![^\s]+|[@#][^\s:]+:\S+)$",
+        description="The user, room id or alias that is told when a fault begins and ends.",
+    )
+    alert_after_s: float = Field(
+        default=60.0, ge=1, le=3_600, description="The shortest time between two alerts."
+    )
+    heartbeat_url: str | None = Field(
+        default=None,
+        pattern=r"^https?://[^\s/]+\S*$",
+        repr=False,
+        description="Requested every `alert_after_s` while alerts can reach the `operator`.",
+    )
+    watched_disks: tuple[str, ...] = Field(
+        default=("/var/lib",), description="Paths whose disks are a fault when nearly full."
+    )
     time_zone: str = Field(default="UTC", description="IANA time zone of budgets and schedules.")
     agent_budget: BudgetSettings | None = Field(
         default=None, description="Daily budget of each agent."

@@ -55,6 +55,9 @@ class Row(TypedDict):
     expires_ms: int | None  # of an open question
     origin: str
     origin_name: NotRequired[str | None]  # of a schedule or webhook
+    room_name: NotRequired[str | None]
+    cause: NotRequired[str | None]  # of a failure, in a service's own words
+    answerer: NotRequired[str | None]  # of an open question, if that is not the sender
     sender: str | None
     room: str | None
     agent: str
@@ -91,6 +94,9 @@ class Query:
     skip: Sequence[str] = ()
     skip_clients_of: Sequence[str] = ()  # task ids
     without: Sequence[str] = ()  # ledgers that are not to be asked
+    # Open requests that a later service cannot work on: tasks, or cowboy's AGENT or AGENT.SOURCE.
+    blocked: Sequence[str] = ()
+    dismissed: Sequence[str] = ()  # "ID STATE" of requests that need no attention in that state
 
     @classmethod
     def parse(cls, fields: object) -> Self:
@@ -130,6 +136,7 @@ async def read_requests(
     values = asdict(query) | more | {
         "first": first, "before": ROW_MAX, "held": json.dumps(query.held),
         "skip": json.dumps(query.skip), "skip_clients_of": json.dumps(query.skip_clients_of),
+        "dismissed": json.dumps(query.dismissed), "blocked": json.dumps(query.blocked),
         "failed_since_ms": query.now_ms - FAILURE_SHOWN_MS,
         "stalled_ms": STALLED_MS, "overdue_ms": OVERDUE_MS,
     }  # fmt: skip

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from redis.exceptions import NoScriptError, RedisError, ResponseError
 
-from corral.core import logs
+from corral.core import a2a, logs
 from corral.core.backoff import Backoff
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
@@ -304,7 +304,8 @@ def parse_outbox_entry(
         digits = fields.get(name, b"")
         return int(digits) if digits.isdigit() and len(digits) <= 18 else None
 
-    state = domain.state_for_outcome(text(b"outcome"))
+    is_held = text(b"outcome") == a2a.HELD_OUTCOME
+    state = State.WORKING if is_held else domain.state_for_outcome(text(b"outcome"))
     if state is None or not fields:
         return None
     answer = Answer(
@@ -318,6 +319,8 @@ def parse_outbox_entry(
     )
     if text(b"slot") == "late" or fields.get(b"in_reply_to") == b"":
         answer = replace(answer, late=True, user=text(b"sender"))
+    if is_held:
+        return replace(answer, notice=a2a.HELD_OUTCOME)
     if state is State.WORKING:
         answer = replace(answer, approval=text(b"corral_withdrawn"))
         return replace(answer, text=text(b"corral_activity"), partial=answer.text)

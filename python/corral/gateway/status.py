@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import replace
 from typing import Any, Final
 
 from corral.core import a2a, health, listing, probe
@@ -36,6 +37,8 @@ async def list_requests(settings: GatewaySettings, query: listing.Query) -> dict
     path = settings.database
     if not await asyncio.to_thread(path.exists):
         raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
+    sources = {name: f"{name}.{agent.source}" for name, agent in settings.agents.items()}
+    blocked = [name for name, source in sources.items() if {name, source} & {*query.blocked}]
     async with SqliteReader(path) as reader:
         ((version,),) = await reader.fetch(SQL["version"])
         if version < len(MIGRATIONS):
@@ -44,9 +47,8 @@ async def list_requests(settings: GatewaySettings, query: listing.Query) -> dict
                 hint="start the gateway once to migrate the schema",
             )
         found = await listing.read_requests(
-            reader, SQL, query, LEDGER,
+            reader, SQL, replace(query, blocked=blocked), LEDGER,
             interrupted=json.dumps(a2a.INTERRUPTED_OUTCOMES),
             input_timeout_ms=int(settings.limits.input_timeout_s * 1000),
         )  # fmt: skip
-    sources = [f"{name}.{agent.source}" for name, agent in settings.agents.items()]
-    return {"ledgers": {LEDGER: found}, "sources": sources}
+    return {"ledgers": {LEDGER: found}, "sources": list(sources.values())}

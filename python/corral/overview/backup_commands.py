@@ -1,14 +1,17 @@
 """The commands `corral backup` and `corral restore`."""
 
+import contextlib
+import dataclasses
 import os
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import click
 
 from corral.core.cli import Output, json_option
-from corral.core.errors import UsageError
+from corral.core.errors import CorralError, UsageError
 
 BLOCKED: Final = (
     "If `cowboy status` shows a source as blocked, Redis is newer than the ledger: run"
@@ -46,7 +49,8 @@ def backup(output: Output, folder: Path, deployment: Path | None = None) -> None
         from corral.local.backups.create import create_backup
 
         os.umask(0o077)
-        done = create_backup(deployment, folder.absolute(), _print_progress)
+        with _report_outcome(deployment):
+            done = create_backup(deployment, folder.absolute(), _print_progress)
     else:
         _prepare_process()
         done = create.create_backup(Host(), folder.absolute(), _print_progress)
@@ -115,6 +119,26 @@ def _choose_deployment(chosen: Path | None) -> Path | None:
         return find_deployment(None)
     except UsageError:
         return None
+
+
+@contextlib.contextmanager
+def _report_outcome(deployment: Path) -> Iterator[None]:
+    """Have the bridge tell the operator of a failure. On NixOS, the failed unit is reported."""
+    from corral import programs
+    from corral.overview.lines import Line
+    from corral.overview.operator_actions import report_faults
+
+    text = "the latest backup failed"
+    lines = [Line("backup", "backup", "bad", text, "run corral backup, and read its output")]
+    try:
+        yield
+        lines = []
+    except CorralError as error:
+        lines = [dataclasses.replace(lines[0], text=f"{text}: {error.message}")]
+        raise
+    finally:
+        with contextlib.suppress(CorralError):
+            report_faults("backup", lines, programs.environment([deployment], os.environ))
 
 
 def _restore_deployment(directory: Path, source: Path, *, replace: bool) -> list[str]:

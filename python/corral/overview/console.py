@@ -24,7 +24,7 @@ from aiohttp.typedefs import Handler
 from corral.core.clock import wall_ms
 from corral.core.errors import UnavailableError, UsageError
 from corral.core.httpserver import HttpLimits, LimitedRunner
-from corral.overview import tracing
+from corral.overview import dismissals, tracing
 from corral.overview.filters import parse_filters
 from corral.overview.lines import lines_of
 from corral.overview.messages import Messages
@@ -73,7 +73,7 @@ class Console:
     def __init__(self, readers: Readers, token: str, directories: Sequence[Path]) -> None:
         self._readers = readers
         self._directories = directories
-        self._messages = Messages(readers)
+        self._messages = Messages(readers, dismissals.locate_file(directories, readers.variables))
         self._token = token
         self._used_at_s = time.monotonic()
         self._kept: dict[str, tuple[float, Json]] = {}
@@ -187,7 +187,8 @@ class Console:
             any_id, readers.here, readers.variables, ask=readers.ask
         )
         message = await self._messages.find(*identify_request(records), wall_ms())
-        timeline = build_timeline(any_id, records, self._directories)
+        dismissable = message["id"] if message and message["attention"] else None
+        timeline = build_timeline(any_id, records, self._directories, dismissable)
         return web.json_response({"message": message, **timeline})
 
 

@@ -17,6 +17,7 @@ from corral import __version__
 from corral.core.cli import EXIT_INTERRUPTED, EXIT_UNHEALTHY, Output, ProgramGroup, json_option
 from corral.core.listing import PAGE_MAX, State
 from corral.overview import ANSWER_S, backup_commands
+from corral.overview.dismissals import locate_file
 from corral.overview.filters import ORIGINS, PAGE_DEFAULT, parse_filters
 
 WATCH_S: Final = 2.0
@@ -185,17 +186,76 @@ def messages(
 
     filters = {name: value for name, value in given.items() if value}
     query = parse_filters(filters | {"attention": str(int(attention))}, wall_ms())
-    here, variables, *_ = _find_services(chosen)
+    here, variables, directories, _ = _find_services(chosen)
 
     async def list_page() -> dict[str, Any]:
         async with Readers(here, variables, within_s) as readers:
-            return await Messages(readers).list_page(query)
+            return await Messages(readers, locate_file(directories, variables)).list_page(query)
 
     page = asyncio.run(list_page())
     for name, error in () if output.as_json else page["unavailable"].items():
         click.echo(printable(f"corral: {name} is unavailable: {error}"), err=True)
     output.show(page, "\n".join(format_page(page)))
     return 0 if page["read"] else EXIT_UNHEALTHY
+
+
+@cli.command()
+@click.argument("ids", metavar="[ID]...", nargs=-1)
+@click.option("--all", "every", is_flag=True, help="Dismiss every request that needs attention.")
+@dir_option
+@timeout_option
+@json_option
+@click.pass_obj
+def dismiss(
+    output: Output, ids: tuple[str, ...], every: bool, chosen: tuple[Path, ...], within_s: float
+) -> None:
+    """Remove requests from those that need attention.
+
+    Nothing is cancelled or sent. A stuck or held request is listed again if its state changes.
+
+    \b
+    Example:
+      corral dismiss 0f3c…
+    """
+    import asyncio
+
+    from corral.core.errors import UsageError
+    from corral.overview.operator_actions import dismiss_requests
+    from corral.overview.readers import Readers
+
+    if every == bool(ids):
+        raise UsageError("give either ids or --all", hint="see corral messages --attention")
+    here, variables, directories, _ = _find_services(chosen)
+
+    async def run() -> list[str]:
+        async with Readers(here, variables, within_s) as readers:
+            return await dismiss_requests(readers, locate_file(directories, variables), ids)
+
+    dismissed = asyncio.run(run())
+    output.show({"dismissed": dismissed}, f"dismissed: {len(dismissed)}")
+
+
+@cli.command("check-host")
+@timeout_option
+@json_option
+@click.pass_obj
+def check_host(output: Output, within_s: float) -> None:
+    """Report a NixOS host's faults to the operator.
+
+    A timer runs it. Failed units and certificates become alerts of the bridge.
+
+    \b
+    Example:
+      corral check-host
+    """
+    from corral.core.errors import UnavailableError
+    from corral.overview.operator_actions import find_host_faults, report_faults
+
+    variables = _find_services(()).variables
+    faults = find_host_faults(variables, within_s)
+    if error := report_faults("host", faults, variables):
+        raise UnavailableError(error)
+    _print_table(output, faults, every=True)
 
 
 @cli.command()

@@ -12,10 +12,12 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
+from pathlib import Path
 from typing import Any, Final
 
-from corral.core.listing import PAGE_MAX, Query, Row, State
+from corral.core.listing import Query, Row, State
 from corral.core.text import printable
+from corral.overview.dismissals import Dismissed, read_dismissed
 from corral.overview.filters import make_cursor
 from corral.overview.hops import format_ms
 from corral.overview.readers import Readers
@@ -43,11 +45,21 @@ class _Responses:
         ledgers = ([(name, row) for row in one.get("rows", ())] for name, one in self.found.items())
         return list(heapq.merge(*ledgers, key=lambda pair: -pair[1]["at_ms"]))
 
+    def list_tasks(self) -> list[str]:
+        return [row["task_id"] for _, row in self.merge_rows() if row["task_id"]]
+
+    def list_blocked(self) -> list[str]:
+        """Return cowboy's sources that make no progress, and its agents that do not respond."""
+        down = [name.split()[1] for name in self.errors if name.startswith(f"{COWBOY} ")]
+        return down + [source for one in self.found.values() for source in one.get("blocked", ())]
+
 
 class Messages:
-    """The requests of all configured services."""
+    """The requests of all configured services. `dismissed_file` is that of `corral dismiss`."""
 
-    def __init__(self, readers: Readers) -> None:
+    def __init__(self, readers: Readers, dismissed_file: Path | None = None) -> None:
+        self._dismissed_file = dismissed_file
+        self._dismissed: Dismissed = {}
         self._readers = readers
         self._lock = asyncio.Lock()
         self._left_out: dict[str, tuple[float, str]] = {}  # until when, and the error
@@ -91,13 +103,16 @@ class Messages:
     async def _ask_all(self, query: Query) -> _Responses:
         async with self._lock:
             await self._readers.start()
-            # Only cowboy knows that a turn is held: its job and its task look as if it ran.
-            held = _Responses()
-            await self._ask(COWBOY, Query(query.now_ms, State.HELD, limit=PAGE_MAX), held)
-            tasks = [row["task_id"] for _, row in held.merge_rows() if row["task_id"]]
-            query, responses = replace(query, held=tasks), _Responses()
+            self._dismissed = await asyncio.to_thread(read_dismissed, self._dismissed_file)
+            # Only cowboy knows that it is blocked or holds a turn: the job looks as if it ran.
+            held, stuck, responses = _Responses(), _Responses(), _Responses()
+            await self._ask(COWBOY, Query(query.now_ms, State.HELD), held)
+            blocked = held.list_blocked()
+            query = replace(query, held=held.list_tasks(), blocked=blocked)
+            if blocked:
+                await self._ask(GATEWAY, Query(query.now_ms, State.STUCK, blocked=blocked), stuck)
 
-            bridge = await self._ask(BRIDGE, query, responses)
+            bridge = await self._ask(BRIDGE, replace(query, blocked=stuck.list_tasks()), responses)
             skip, task_ids = ([BRIDGE_CLIENT], bridge["task_ids"]) if bridge else ([], [])
             of_others = replace(query, skip=skip, skip_clients_of=task_ids)
             gateway = await self._ask(GATEWAY, of_others, responses)
@@ -117,6 +132,7 @@ class Messages:
             return None
         rows = responses.merge_rows()
         floor_ms = rows[query.limit - 1][1]["at_ms"] if len(rows) >= query.limit else 0
+        query = replace(query, dismissed=self._dismissed.get(service, ()))
         text = json.dumps(asdict(replace(query, floor_ms=floor_ms, without=list(left_out))))
         answer = await self._readers.ask(service, Question("requests", ("requests", text)))
         ledgers = answer.data["ledgers"] if answer.data else {service: {"error": answer.trouble}}
@@ -141,6 +157,8 @@ def _describe_row(ledger: str, row: Row, now_ms: int) -> dict[str, Any]:
         "duration_s": max((ended_ms or now_ms) - row["at_ms"], 0) / 1000,
         "expires": format_ms(expires_ms) if expires_ms else None,
         "event_id": row["event_id"], "task_id": row["task_id"],
+        "room_name": row.get("room_name"), "cause": row.get("cause"),
+        "answerer": row.get("answerer", row["sender"]) if row["state"] == State.QUESTION else None,
     }  # fmt: skip
 
 

@@ -35,8 +35,13 @@ class Advice:
     page: str = ""
 
 
-def build_timeline(any_id: str, records: Records, directories: Sequence[Path]) -> dict[str, Any]:
-    """The suggested commands start by loading the environment of `directories`."""
+def build_timeline(
+    any_id: str, records: Records, directories: Sequence[Path], dismissable: str | None = None
+) -> dict[str, Any]:
+    """The suggested commands start by loading the environment of `directories`.
+
+    `dismissable` is the request's id, if it needs attention.
+    """
     chain = build_chain(records)
     advice = _advise(any_id, records, chain)
     sources = [shlex.join(("source", str(one.absolute() / ENV_FILE))) for one in directories]
@@ -44,12 +49,19 @@ def build_timeline(any_id: str, records: Records, directories: Sequence[Path]) -
         f"{hints.program(name)} {rest}" for name, rest in (c.split(" ", 1) for c in advice.commands)
     ]
     gap = None if _is_own_wake(records) else chain.gap
+    if question := _describe_question(records):
+        gap = question
+    dismiss = None
+    if dismissable:
+        options = [word for one in directories for word in ("--dir", str(one.absolute()))]
+        dismiss = f"{hints.program('corral')} {shlex.join(('dismiss', dismissable, *options))}"
     return {
         "id": any_id,
         "steps": [hop.as_dict() for hop in _list_steps(records, chain)],
         "gap": gap,
         "causes": list(_list_causes(records, gap)),
         "next": asdict(advice) | {"commands": sources + commands if commands else []},
+        "dismiss": dismiss,
         "facts": [
             {"service": fact.service, "text": fact.text}
             for fact in chain.facts
@@ -57,6 +69,16 @@ def build_timeline(any_id: str, records: Records, directories: Sequence[Path]) -
         ],
         "unavailable": records.troubles,
     }
+
+
+def _describe_question(records: Records) -> str | None:
+    job = records.job or {}
+    if job.get("state") != "awaiting_input" or any(
+        control["kind"] == "continuation" and not control["terminal_at"]
+        for control in job["controls"]
+    ):
+        return None
+    return f"the agent has asked a question, which only {job['sender']} can answer"
 
 
 def identify_request(records: Records) -> tuple[str, int]:
@@ -104,7 +126,11 @@ def _list_steps(records: Records, chain: Chain) -> Iterator[Hop]:
 def _list_causes(records: Records, gap: str | None) -> Iterator[str]:
     """Say why the message is in its state, starting with what its sender was told."""
     job = records.job or {}
-    if records.job_notice:
+    if job.get("cause"):
+        yield job["cause"]
+        if job["reason"] == "run_failed":
+            return
+    elif records.job_notice:
         yield records.job_notice
     if job.get("error_code") and job.get("reason") != "answered":
         yield f"The bridge recorded the error {job['error_code']}."
@@ -151,7 +177,7 @@ def _advise(any_id: str, records: Records, chain: Chain) -> Advice:
     if _is_own_wake(records):
         return _advise_on_wake(any_id, records.wakes[any_id])
     if job.get("state") == "awaiting_input":
-        return Advice("Wait for the sender's answer, or cancel it.", (_cancel(job),))
+        return Advice(f"Wait for the answer of {job['sender']}, or cancel it.", (_cancel(job),))
     if chain.gap and not (turns and turns[-1][1]["terminal_at_ms"] and not records.tasks):
         text = "If it does not move, find out why. Do not resend it: the agent could run twice."
         return Advice(text, (trace, *([_cancel(job)] if job and not job["terminal_at"] else ())),

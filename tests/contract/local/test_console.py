@@ -52,6 +52,10 @@ def test_up_serves_its_console_only_with_the_token_and_without_content(reachable
         assert timeline["message"] == message
         assert "a secret" not in json.dumps([message, timeline])
         assert "a secret" in shell.run("trace", message["id"]).stdout  # the agent's stderr
+        assert f"corral dismiss {message['id']} --dir" in timeline["dismiss"]
+        assert "no request that needs" in shell.run("dismiss", "other", status=64).stderr
+        shell.run("dismiss", message["id"])
+        assert console.get("messages", attention=1)["messages"] == []
     with pytest.raises(ConnectionRefusedError):
         until(lambda: console.request("/")[0] != 401, WAIT_S, "the console to stop")
 

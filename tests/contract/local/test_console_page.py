@@ -131,6 +131,7 @@ def test_the_page_updates_itself_and_shows_names_as_text(stack, tmp_path):
     send = ["sh", "-c", script, str(env), stack.shell.program[0], HOSTILE]
     seen = visit(stack, "watch", tmp_path, send=send, env=stack.shell.env)
     assert "@you:corral.test" in seen["questions"]
+    assert "every 2 hours" in seen["tables"]
     assert all(text in seen["tables"] for text in ("every 2", "No webhook", "available"))
     assert seen["senders"] == [HOSTILE, "@eve\\u202e:corral.test"]
     assert seen["focusKept"]

@@ -78,6 +78,14 @@ CASES = {
         "The runner of scout is down, so no turn can start.", "runner-down",
         labels=AGENT,
     ),
+    "CowboyAgentFailing": Case(
+        series("failed_runs", SOURCE), "2x120 3x120", "critical",
+        "The last 3 runs of scout/a2a failed.", "agent-failing",
+    ),
+    "CowboyDiskNearlyFull": Case(
+        series("disk_nearly_full", SOURCE), "0x120 1x120", "critical",
+        "The ledger's disk of scout is nearly full.", "disk-nearly-full", labels=AGENT,
+    ),
     "CowboyMessageUnanswered": Case(
         series("oldest_unanswered_seconds", SOURCE), "1800x120 1801x120", "warning",
         "A message to scout/a2a has had no reply for 30 minutes.", "missing-reply",

@@ -146,6 +146,14 @@ BRIDGE = Rules(
             "2 mentions ended ambiguous; review them.", "bridge-job-unresolved",
             {"state": "ambiguous"},
         ),
+        "BridgeAgentFailing": Case(
+            series("bridge_failed_runs", AGENT), "2x120 3x120", "critical",
+            "The last 3 runs of scout failed.", "agent-failing", AGENT,
+        ),
+        "BridgeDiskNearlyFull": Case(
+            series("bridge_disks_nearly_full", {}), "0x120 1x120", "critical",
+            "A disk in watched_disks is nearly full.", "disk-nearly-full",
+        ),
         "BridgeQueueFull": Case(
             QUEUE, "5x120 6x120", "warning",
             "Mentions are denied at a capacity limit (queue_room_capacity_rejected).",

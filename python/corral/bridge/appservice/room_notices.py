@@ -1,4 +1,4 @@
-"""Deliver the ledger's room notices: welcomes, command replies and waiting signs.
+"""Deliver the ledger's room notices: welcomes, command replies, waiting signs and alerts.
 
 The process that accepts transactions sends them. A notice's id is its Matrix transaction id, and
 the room is searched for it first, so a kill causes no second notice.
@@ -79,9 +79,13 @@ class RoomNotices:
         self._retry_at_s[notice_id] = time.monotonic() + RETRY_S  # also covers an exception
         result = await self._perform(row)
         retryable = isinstance(result, Limited | Unreachable | AuthFailed)
-        if retryable and row["age_s"] < DELIVERY_BUDGET_S:
+        is_alert = row["kind"] == NoticeKind.ALERT
+        if retryable and (is_alert or row["age_s"] < DELIVERY_BUDGET_S):
             asked_s = result.retry_after_ms / 1000 if isinstance(result, Limited) else 0.0
             self._retry_at_s[notice_id] = time.monotonic() + max(RETRY_S, asked_s)
+            return
+        if is_alert and isinstance(result, Forbidden | None):  # it waits for another room
+            await self.ledger.execute(SQL["unaddress_notice"], notice_id)
             return
         crashpoint(crashpoints.ROOM_NOTICE_SENT)
         event_id = result.event_id if isinstance(result, Sent) else None
@@ -112,6 +116,9 @@ class RoomNotices:
         room_id, root = row["room_id"], row["thread_root"]
         place = Place(room_id, row["reply_to"] or "", root)
         content = messages.room_notice(text, place, our_id=row["notice_id"])
+        if row["notify"]:
+            is_alert = row["kind"] == NoticeKind.ALERT
+            content = messages.add_notification(content, row["sender"], plain=is_alert)
         room = await self.directory.get(room_id)
         if not isinstance(room, Room | Forbidden):
             return room

@@ -18,6 +18,7 @@ def webhooks(output: Output) -> None:
     Example:
       a2a-bridge webhooks
     """
+    from corral.bridge.ledger.room_names import add_room_names
     from corral.bridge.settings import BridgeSettings
     from corral.bridge.webhooks.store import list_hooks
     from corral.core.settings import load
@@ -25,7 +26,11 @@ def webhooks(output: Output) -> None:
     if click.get_current_context().invoked_subcommand:
         return
     hooks = load(BridgeSettings).webhooks
-    rows = with_ledger(lambda ledger: list_hooks(ledger, hooks))
+
+    async def read_rows(ledger: Any) -> list[dict[str, Any]]:
+        return await add_room_names(ledger, await list_hooks(ledger, hooks))
+
+    rows = with_ledger(read_rows)
     output.show({"webhooks": rows}, "\n".join(map(_format_row, rows)) or "no webhooks")
 
 

@@ -23,6 +23,7 @@ from corral.bridge.doctor.checks import (
     check_sharing,
 )
 from corral.bridge.doctor.collect_ledger import SQL, read_facts
+from corral.bridge.doctor.faults import check_health
 from corral.bridge.doctor.unattended import check_unattended
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import (
@@ -54,6 +55,9 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
     if ledger.error is None:
         findings += check_access(ledger, settings.unset_access, settings.server_name)
         findings += await diagnose_schedules(target, settings.schedules)
+        async with connection(target) as database:
+            with faults_named():
+                findings += await check_health(database, settings)
         senders = settings.allowed_senders or ("*",)
         if any(pattern.startswith(("*", "@*")) for pattern in senders):
             chosen = settings.exclude_bridged_users is not None

@@ -8,6 +8,7 @@ from corral.bridge.a2a.address import WELL_KNOWN_PATHS, Address
 from corral.bridge.account.doctor import check_accounts
 from corral.bridge.doctor.checks import HomeserverFacts, LedgerFacts, check_homeserver, check_ledger
 from corral.bridge.doctor.collect_ledger import read_facts
+from corral.bridge.doctor.faults import check_health
 from corral.bridge.ledger.database import Target, check, connection, faults_named
 from corral.bridge.settings import BridgeSettings
 from corral.core import probe
@@ -24,7 +25,7 @@ LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "::": "::1"}  # n
 
 async def read_status(settings: BridgeSettings) -> tuple[list[Finding], dict[str, Any]]:
     """Return the findings, and the number of open and unresolved jobs by state."""
-    (facts, counts), ready, homeserver, agents = await asyncio.gather(
+    (facts, faults, counts), ready, homeserver, agents = await asyncio.gather(
         _read_ledger(settings),
         asyncio.to_thread(_probe_service, settings),
         _check_matrix(settings),
@@ -35,10 +36,12 @@ async def read_status(settings: BridgeSettings) -> tuple[list[Finding], dict[str
     )  # fmt: skip
     per_room, total = settings.room_queue_capacity, settings.global_queue_capacity
     ledger = check_ledger(facts, room_capacity=per_room, capacity=total)
-    return [*_check_service(ready, facts), *ledger, *homeserver, *agents], counts
+    return [*_check_service(ready, facts), *ledger, *homeserver, *agents, *faults], counts
 
 
-async def _read_ledger(settings: BridgeSettings) -> tuple[LedgerFacts, dict[str, Any]]:
+async def _read_ledger(
+    settings: BridgeSettings,
+) -> tuple[LedgerFacts, list[Finding], dict[str, Any]]:
     dsn = settings.database.get_secret_value()
     target = Target(dsn, settings.database_pooled, "a2a-bridge cli")
     try:
@@ -47,9 +50,10 @@ async def _read_ledger(settings: BridgeSettings) -> tuple[LedgerFacts, dict[str,
             facts = await read_facts(conn, target)
             with faults_named():
                 rows = [*await conn.fetch(SQL["gauges"]), *await conn.fetch(SQL["unresolved"])]
+                faults = await check_health(conn, settings)
     except CorralError as error:
-        return LedgerFacts(error), {}
-    return facts, {"jobs": {row["state"]: row["jobs"] for row in rows}}
+        return LedgerFacts(error), [], {}
+    return facts, faults, {"jobs": {row["state"]: row["jobs"] for row in rows}}
 
 
 def _probe_service(settings: BridgeSettings) -> probe.Probe:

@@ -1,10 +1,11 @@
 """The doctor's checks of webhooks and budgets."""
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.bridge import service
+from corral.bridge.doctor.faults import check_budgets
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Target, connection, faults_named
 from corral.bridge.matrix.addresses import resolve_room
@@ -33,19 +34,11 @@ async def check_unattended(settings: BridgeSettings, target: Target) -> list[Fin
         with faults_named():
             hooks = await list_hooks(database, settings.webhooks)
             budgets = await list_budgets(database, settings.budgets)
-    findings = list(_check_budgets(budgets))
+    findings = list(check_budgets(budgets))
     if hooks:
         async with service.open_rooms(settings) as client:
             findings += [await _check_hook(settings, client, row) for row in hooks]
     return findings
-
-
-def _check_budgets(accounts: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    for account in accounts:
-        if measures := ", ".join(account["exhausted"]):
-            text = f"the {account['scope']} budget of {account['name']} is used up: {measures}"
-            hint = f"raise it, or wait until {account['resets_at']}; see a2a-bridge budgets"
-            yield warning("budgets", "budget_exhausted", text, hint)
 
 
 async def _check_hook(

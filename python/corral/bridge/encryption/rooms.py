@@ -55,7 +55,8 @@ class EncryptingRooms(MatrixRooms):
             if not await keys.rooms.is_encrypted(room_id):
                 return event_type, content
             guests = await _list_guests(keys.client, room_id, *asked) if asked else []
-            return ENCRYPTED, await keys.rooms.encrypt(room_id, event_type, content, guests)
+            encrypted = await keys.rooms.encrypt(room_id, event_type, content, guests)
+            return ENCRYPTED, {**encrypted, **_pick_push_fields(content)}
 
         event = await self._with_keys(ghost, encrypt)
         if not isinstance(event, tuple):
@@ -117,6 +118,18 @@ class EncryptingRooms(MatrixRooms):
             return await self._call(ghost, lambda _: work(self.encryption.ghosts[ghost]))
         except CorralError as error:
             return Unreachable(error.code)
+
+
+def _pick_push_fields(content: Content) -> Content:
+    """Return what the homeserver's push rules must see in the clear.
+
+    Without it, every encrypted notice notifies, and no encrypted edit does.
+    """
+    if content.get("msgtype") == "m.notice":
+        return {"msgtype": "m.notice"}
+    if "m.new_content" in content and content.get("m.mentions"):
+        return {"m.mentions": content["m.mentions"]}
+    return {}
 
 
 async def _list_guests(client: KeyClient, room_id: str, old_room_id: str, asker: str) -> list[str]:

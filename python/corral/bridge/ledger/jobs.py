@@ -80,6 +80,9 @@ class Job:
     cost: float = 0.0
     asks_approval: bool = False
     choices: Sequence[str] = ()  # digests of its latest question's options
+    held: bool = False  # its turn was held for an operator
+    retryable: bool | None = None  # whether `!retry` applies; None: its reason decides
+    excerpt: str | None = None  # of a schedule's text
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

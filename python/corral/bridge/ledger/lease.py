@@ -34,6 +34,11 @@ def continuation_end(
     return "answered", control.control_id, state.value, code and error_code(code)
 
 
+def failure_details(cause: str | None, *, retryable: bool) -> Change:
+    """The transition that explains a failed run, for a commit together with its result."""
+    return "explain_failure", cause, retryable
+
+
 class LeasedJob:
     """A job under our lease. Each transition updates `job`, or raises as `commit` does."""
 
@@ -100,6 +105,13 @@ class LeasedJob:
 
     async def record_poll(self) -> None:
         await self.change("polled")
+
+    async def record_unstarted_task(self) -> None:
+        await self.change("not_started")
+
+    async def hold(self, *, notice: str, timeout: timedelta) -> None:
+        notice_id = ids.room_notice(NoticeKind.HELD, self.job.event_id, self.job.ghost)
+        await self.change("hold", timeout, notice_id, notice)
 
     async def record_failed_poll(self, code: str) -> None:
         await self.change("poll_failed", error_code(code))

@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.room_names import add_room_names
 from corral.core.listing import FAILURE_SHOWN_MS, OVERDUE_MS, ROW_MAX, STALLED_MS, Query
 from corral.core.sqlfiles import load_sql
 
@@ -13,17 +14,23 @@ EPOCH: Final = datetime.fromtimestamp(0, UTC)
 MILLISECOND: Final = timedelta(milliseconds=1)
 
 
-async def list_requests(ledger: Ledger, query: Query) -> dict[str, Any]:
-    """Answer `query`. `task_ids` has each agent's newest task, by which a gateway knows us."""
+def list_values(query: Query) -> tuple[object, ...]:
+    """Return the parameters of the statement `matching`."""
     since = EPOCH + query.since_ms * MILLISECOND
     until = datetime.max.replace(tzinfo=UTC)
     if query.until_ms != ROW_MAX:
         until = EPOCH + (query.until_ms + 1) * MILLISECOND
-    values = (
+    return (
         query.state, query.origin, query.sender, query.room, query.agent, query.attention,
         query.only_open, since, until, query.held,
         *(ms * MILLISECOND for ms in (FAILURE_SHOWN_MS, STALLED_MS, OVERDUE_MS)),
+        query.blocked, query.dismissed,
     )  # fmt: skip
+
+
+async def list_requests(ledger: Ledger, query: Query) -> dict[str, Any]:
+    """Answer `query`. `task_ids` has each agent's newest task, by which a gateway knows us."""
+    values = list_values(query)
 
     async def fetch(name: str, *more: object) -> list[dict[str, Any]]:
         statement = "\n".join((SQL["matching"], SQL[name]))
@@ -33,6 +40,7 @@ async def list_requests(ledger: Ledger, query: Query) -> dict[str, Any]:
     if query.bucket_ms:
         found["buckets"] = await fetch("buckets", query.bucket_ms * MILLISECOND)
     else:
-        found["rows"] = await fetch("page", query.before.get(LEDGER, ROW_MAX), query.limit)
+        rows = await fetch("page", query.before.get(LEDGER, ROW_MAX), query.limit)
+        found["rows"] = await add_room_names(ledger, rows, "room")
     task_ids = [row["task_id"] for row in await ledger.fetch(SQL["newest_tasks"])]
     return {"ledgers": {LEDGER: found}, "task_ids": task_ids}

@@ -1,5 +1,7 @@
 """Job metrics. No label holds a room, user or id."""
 
+import asyncio
+from collections.abc import Iterable, Sequence
 from itertools import product
 from typing import Final
 
@@ -8,6 +10,7 @@ from corral.bridge.domain import OPEN, Reason, State
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import Job
+from corral.core import health
 from corral.core.metrics import Metrics
 from corral.core.sqlfiles import load_sql
 
@@ -19,7 +22,14 @@ FULL: Final = (Reason.ROOM_QUEUE_FULL, Reason.GLOBAL_QUEUE_FULL, Reason.AGENT_QU
 class JobMetrics:
     """The ledger's `bridge_…` metrics."""
 
-    def __init__(self, metrics: Metrics, budgets: Budgets | None = None) -> None:
+    def __init__(
+        self,
+        metrics: Metrics,
+        budgets: Budgets | None = None,
+        agents: Iterable[str] = (),
+        disks: Sequence[str] = (),
+    ) -> None:
+        self._agents, self._disks = tuple(agents), disks
         self._budgets = budgets or Budgets()
         self._budget_used = metrics.gauge(
             "budget_used_ratio",
@@ -33,6 +43,10 @@ class JobMetrics:
         self._unresolved = metrics.gauge(
             "jobs_unresolved", "Unresolved ambiguous or dead jobs", ["state"]
         )
+        self._failed_runs = metrics.gauge(
+            "failed_runs", "Runs that have failed since an agent's last reply", ["agent"]
+        )
+        self._full_disks = metrics.gauge("disks_nearly_full", "Of those in watched_disks")
         self._conflicts = metrics.gauge(
             "transaction_conflicts", "Transaction ids reused for different events"
         )
@@ -78,6 +92,11 @@ class JobMetrics:
         for state in UNRESOLVED:
             self._unresolved.labels(state.value).set(rows.get(state.value, 0))
         self._conflicts.set(await ledger.fetchval(SQL["conflicts"]))
+        failed = dict(await ledger.fetch(SQL["failed_runs"]))
+        for agent in self._agents:
+            self._failed_runs.labels(agent).set(failed.get(agent, 0))
+        disks = [await asyncio.to_thread(health.check_disk, path) for path in self._disks]
+        self._full_disks.set(sum(map(bool, disks)))
         if self._budgets.limit(*Scope):
             await self._refresh_budgets(ledger)
 

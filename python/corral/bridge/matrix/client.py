@@ -643,6 +643,12 @@ class MatrixRooms:
                 return Unreachable("m_unknown_device")
             return map_error(error)
 
+    async def post(self, ghost: str, path: PathBuilder, body: Any) -> dict[str, Any] | Problem:
+        async def request(client: ClientAPI) -> dict[str, Any]:
+            return as_dict(await client.api.request(Method.POST, path, body))
+
+        return await self._call(ghost, request)
+
     async def get(
         self, ghost: str, path: PathBuilder, query: Mapping[str, str] | None = None
     ) -> dict[str, Any] | Problem:

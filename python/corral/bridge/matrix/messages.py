@@ -35,6 +35,7 @@ PLACEHOLDER: Final = "Working on it …"
 FAILED: Final = "The agent reports that it failed."
 CANCELED_BY: Final = "Canceled by"
 HOW_TO_ANSWER: Final = "(Reply to this message to answer.)"
+PURPOSE: Final = "It was for:"  # precedes the start of a schedule's text
 HOW_TO_RETRY: Final = "Send !retry to run it again."
 MUTED_SIGN: Final = "\N{SPEAKER WITH CANCELLATION STROKE}"
 QUESTION_ENDINGS: Final = (HOW_TO_ANSWER, "(Answer in this thread.)")  # also release 0.1's
@@ -60,7 +61,8 @@ _TEXTS: Final[Mapping[Reason, str]] = {
         "Canceled. The agent had already started and may still finish. Its answer is not shown."
     ),
     Reason.NOTHING_TO_RETRY: (
-        "You have nothing to retry here. !retry repeats a request whose outcome is unknown, once."
+        "You have nothing to retry here. !retry repeats a request once, if it failed or its "
+        "outcome is unknown."
     ),
     Reason.GHOST_MUTED: (
         "That agent may not write in this room, so the request was not run. Raise its power level."
@@ -260,6 +262,14 @@ def summarise_refusals(counts: Mapping[str, int], place: Place, *, our_id: str) 
     for reason, count in counts.items():
         lines.append(f"- {count:,} \N{MULTIPLICATION SIGN} {_TEXTS[Reason(reason)]}")
     return room_notice("\n".join([*lines, "", place.note]).strip(), place, our_id=our_id)
+
+
+def add_notification(notice: Content, user: str, *, plain: bool) -> Content:
+    """Make a room notice notify, and mention `user` if there is one. `plain` drops its HTML."""
+    dropped = ("format", "formatted_body") if plain else ()
+    kept = {key: value for key, value in notice.items() if key not in dropped}
+    mentions = {"user_ids": [user]} if user else {}
+    return _without_room_ping(kept | {"msgtype": "m.text", "m.mentions": mentions})
 
 
 def waiting_sign(event_id: str) -> Content:

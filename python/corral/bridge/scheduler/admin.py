@@ -3,17 +3,27 @@
 from corral.bridge.connection import Connection
 from corral.bridge.ledger.admin import Row, to_json
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.room_names import add_room_names
 from corral.bridge.schedules import store, texts
 from corral.bridge.schedules.schedule import Schedule
 from corral.bridge.schedules.store import SQL, ScheduleError
 from corral.core import logs
 from corral.core.errors import UsageError
+from corral.core.recurrence import Recurrence
 
 _log = logs.get("bridge.audit")
 
 
 async def list_schedules(ledger: Ledger, *, ended: bool = False, limit: int = 50) -> list[Row]:
-    return [to_json(row) for row in await ledger.fetch(SQL["list"], ended, limit, None)]
+    rows = await ledger.fetch(SQL["list"], ended, limit, None)
+    return await add_room_names(ledger, [to_json(row) | {"when": _describe(row)} for row in rows])
+
+
+def _describe(row: Row) -> str:
+    try:
+        return Recurrence(row["rule"], row["time_zone"]).describe()
+    except ValueError:  # its time zone was dropped
+        return str(row["rule"])
 
 
 async def read_schedule(ledger: Ledger, schedule_id: str) -> Row:
@@ -50,5 +60,6 @@ async def _apply_verb(connection: Connection, schedule: Schedule, verb: str, by:
         except ScheduleError as error:
             return str(error)
         text = f"The operator removed schedule `{name}`."
-    await store.add_notice(connection, schedule, f"{name} {verb} {schedule.generation}", text)
+    subject = f"{name} {verb} {schedule.generation}"
+    await store.add_notice(connection, schedule, subject, text, notify=verb == "pause")
     return None

@@ -122,14 +122,17 @@ class Scheduler:
         runs = [(step, _build_job(step.before, step.run_at)) for step in steps if step.run_at]
         jobs = [job for _, job in runs]
         verdicts = await unprompted.admit(connection, jobs, self._limits) if jobs else []
+        labels = []
         for (step, job), verdict in zip(runs, verdicts, strict=True):
             if verdict.stored:
+                labels.append((job.job_id, texts.format_excerpt(step.before)))
                 step.after = replace(step.after, open_job_id=job.job_id)
                 continue
             if not verdict.duplicate:
                 waiting = {"state": ScheduleState.ACTIVE, "reason": None, "next_at": step.run_at}
                 step.after = replace(step.after, **waiting)  # type: ignore[arg-type]
             step.run_at = None
+        await connection.executemany(SQL["label_run"], labels)
         return steps, verdicts
 
     def _report(self, step: Step, now: datetime) -> None:
@@ -191,11 +194,14 @@ async def _write_reports(connection: Connection, step: Step) -> bool:
     for skip in step.skips:
         span = skip.first_at, skip.last_at, skip.instants
         await connection.execute(SQL["add_skip"], schedule.schedule_id, *span, skip.reason)
-        if skip.reason is SkipReason.MISSED:
-            notices.append((f"missed {skip.first_at}", texts.format_missed(schedule, skip)))
+        is_missed = skip.reason is SkipReason.MISSED
+        subject = f"missed {skip.first_at}" if is_missed else f"skipped {skip.first_at.date()}"
+        notices.append((subject, texts.format_missed(schedule, skip)))
     if _pauses(step):
         cause = step.before.open_job_id or step.before.generation
         notices.append((f"paused {cause}", texts.format_paused(schedule)))
     for subject, text in notices:
-        await store.add_notice(connection, schedule, f"{schedule.schedule_id} {subject}", text)
+        await store.add_notice(
+            connection, schedule, f"{schedule.schedule_id} {subject}", text, notify=True
+        )
     return bool(notices)

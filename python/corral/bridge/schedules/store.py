@@ -147,10 +147,15 @@ async def resume_schedule(connection: Connection, schedule: Schedule) -> Schedul
 
 
 async def add_notice(
-    connection: Connection, about: Schedule | Requester, subject: str, text: str
+    connection: Connection,
+    about: Schedule | Requester,
+    subject: str,
+    text: str,
+    *,
+    notify: bool = False,
 ) -> None:
-    """Queue a notice for the room, once per `subject`."""
+    """Queue a notice for the room, once per `subject`. With `notify` it mentions the owner."""
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, subject, about.ghost)
     user = about.owner if isinstance(about, Schedule) else about.sender
     place = about.room_id, about.ghost, user, about.thread_root
-    await connection.execute(SQL["add_notice"], notice_id, *place, text)
+    await connection.execute(SQL["add_notice"], notice_id, *place, text, notify)

@@ -10,10 +10,11 @@ from corral.bridge.schedules.schedule import (
     Schedule,
     ScheduleState,
     Skip,
+    SkipReason,
     Source,
     StopReason,
 )
-from corral.core.recurrence import FORMS, ONCE
+from corral.core.recurrence import FORMS
 
 LISTED_MAX: Final = 50
 EXCERPT_MAX_CHARS: Final = 80
@@ -62,7 +63,7 @@ def format_list(schedules: Sequence[Schedule], reader: str) -> str:
         line += format_timing(schedule)
         line += f"; {schedule.skips} skipped" * bool(schedule.skips)
         line += f"; {schedule.failures} failed in a row" * bool(schedule.failures)
-        lines.append(f"{line}: {_format_excerpt(schedule)}" if schedule.owner == reader else line)
+        lines.append(f"{line}: {format_excerpt(schedule)}" if schedule.owner == reader else line)
     if len(schedules) > LISTED_MAX:
         lines.append(f"- and {len(schedules) - LISTED_MAX} more")
     return "\n".join(lines) if schedules else "This room has no schedules. Try `!schedule`."
@@ -71,8 +72,10 @@ def format_list(schedules: Sequence[Schedule], reader: str) -> str:
 def format_missed(schedule: Schedule, skip: Skip) -> str:
     first, last = map(schedule.recurrence.format_instant, (skip.first_at, skip.last_at))
     runs = f"its run at {first}" if first == last else f"{skip.instants} runs ({first} to {last})"
-    text = f"Schedule `{schedule.schedule_id}` missed {runs}: the bridge was down or busy."
-    return f"{text} It was for: {_format_excerpt(schedule)}" if schedule.rule == ONCE else text
+    why = f"missed {runs}: the bridge was down or busy."
+    if skip.reason is SkipReason.OVERLAP:
+        why = f"skipped {runs}: the previous one had not ended. This is reported once a day."
+    return f"Schedule `{schedule.schedule_id}` {why} It was for: {format_excerpt(schedule)}"
 
 
 def format_paused(schedule: Schedule) -> str:
@@ -87,7 +90,7 @@ def format_paused(schedule: Schedule) -> str:
     elif schedule.owner is None or schedule.paused_by_operator:
         how = f"The operator can run `a2a-bridge schedules resume {name}`"
     limit = "" if schedule.source == Source.CONFIG else f" within {RETENTION.days} days"
-    return f"Schedule `{name}` is paused{why}. {how}{limit}."
+    return f"Schedule `{name}` is paused{why}. {how}{limit}. It is for: {format_excerpt(schedule)}"
 
 
 def format_timing(schedule: Schedule) -> str:
@@ -98,7 +101,7 @@ def format_timing(schedule: Schedule) -> str:
     return f"{rule}, next run {schedule.recurrence.format_instant(schedule.next_at)}"
 
 
-def _format_excerpt(schedule: Schedule) -> str:
+def format_excerpt(schedule: Schedule) -> str:
     text = " ".join((schedule.prompt or "").split())
     return _format_code(text[:EXCERPT_MAX_CHARS] + "…" * (len(text) > EXCERPT_MAX_CHARS))
 

@@ -62,15 +62,23 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
  ORDER BY seq DESC LIMIT 1;
 
 -- name: retry_target
--- The job that `!retry` ($1) of sender $2 in room $3 means: the latest with a reason in $4, of agent
--- $5 if that is set, preferring one that the event $6 belongs to. `events` are its messages.
+-- The job that `!retry` ($1) of sender $2 in room $3 means: the latest retryable one, by default
+-- one with a reason in $4, of agent $5 if that is set, preferring one that the event $6 belongs to. `events` are its messages.
 SELECT d.job_id, d.ghost, first.room_id,
        first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
                                 WHERE merged_into = first.job_id ORDER BY seq) AS events
   FROM bridge_delegations AS d
   JOIN bridge_delegations AS first ON first.job_id = coalesce(d.retry_of, d.job_id)
  WHERE d.sender = $2 AND coalesce(d.moved_to, d.room_id) = $3
-   AND d.origin = 'message' AND d.reason = ANY ($4::text[]) AND d.ghost = coalesce($5, d.ghost)
+   AND d.origin = 'message' AND d.ghost = coalesce($5, d.ghost)
+   AND coalesce(d.retryable, d.reason = ANY ($4::text[]))
+   -- After a failure people often ask again. Then only a reply to it means the failed request.
+   AND (d.retryable IS NULL OR d.retried_by IS NOT NULL
+        OR $6 IN (d.event_id, d.primary_event_id, d.edit_event_id)
+        OR NOT EXISTS (SELECT FROM bridge_delegations AS later
+                        WHERE later.seq > d.seq AND later.attempts > 0 AND later.origin = 'message'
+                          AND (later.room_id, later.ghost, later.sender) = ($3, d.ghost, $2)
+                          AND later.thread_root IS NOT DISTINCT FROM d.thread_root))
    AND first.created_at > statement_timestamp() - interval '24 hours'
  ORDER BY EXISTS (SELECT FROM bridge_delegations WHERE job_id = d.retried_by AND event_id = $1) DESC,
           ($6 IN (d.event_id, d.thread_root, d.primary_event_id, d.edit_event_id)) IS TRUE DESC,
@@ -83,13 +91,13 @@ SELECT d.job_id, d.ghost, first.room_id,
 WITH old AS (
     UPDATE bridge_delegations AS o
        SET retried_by = $1,
-           resolved_at = coalesce(o.resolved_at, CASE WHEN o.terminal_at IS NOT NULL
+           resolved_at = coalesce(o.resolved_at, CASE WHEN o.state IN ('ambiguous', 'dead')
                                                       THEN statement_timestamp() END),
            resolved_by = coalesce(o.resolved_by, o.sender),
            resolved_note = coalesce(o.resolved_note, 'retried as job ' || $1)
       FROM bridge_delegations AS n
      WHERE o.job_id = $2 AND n.job_id = $1 AND (o.sender, o.ghost) = (n.sender, n.ghost)
-       AND o.reason = ANY ($3::text[]) AND o.retried_by IS NULL
+       AND coalesce(o.retryable, o.reason = ANY ($3::text[])) AND o.retried_by IS NULL
     RETURNING coalesce(o.retry_of, o.job_id) AS first
 ), linked AS (
     UPDATE bridge_delegations SET retry_of = old.first FROM old WHERE job_id = $1
@@ -175,10 +183,16 @@ ON CONFLICT DO NOTHING;
 SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
   FROM bridge_room_notices AS n
  WHERE done_at IS NULL AND NOT notice_id = ANY ($1::text[])
+   -- Alerts wait for a room, and keep their order.
+   AND (kind <> 'alert' OR room_id <> '' AND NOT EXISTS (
+           SELECT FROM bridge_room_notices WHERE done_at IS NULL AND kind = 'alert' AND seq < n.seq))
    AND (event_id IS NULL OR NOT EXISTS (
            SELECT FROM bridge_delegations AS d
             WHERE d.event_id = n.reply_to AND d.ghost = n.ghost AND d.state = 'pending'))
  ORDER BY kind = 'waiting', seq LIMIT $2;
+
+-- name: unaddress_notice
+UPDATE bridge_room_notices SET ghost = '', room_id = '' WHERE notice_id = $1;
 
 -- name: sign_shown
 UPDATE bridge_room_notices SET event_id = $2 WHERE notice_id = $1 AND event_id IS NULL;
@@ -207,7 +221,8 @@ WITH links AS (
     DELETE FROM bridge_links WHERE used_at < statement_timestamp() - $1::interval
 ), notices AS (
     DELETE FROM bridge_room_notices
-     WHERE (reply_to IS NOT NULL OR kind = 'schedule') AND done_at < statement_timestamp() - $1::interval
+     WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert'))
+       AND done_at < statement_timestamp() - $1::interval
 )
 DELETE FROM bridge_contexts AS c
  WHERE strpos(room_id, E'\n') > 0

@@ -124,6 +124,42 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
 RETURNING *;
 
+-- name: not_started
+-- A poll has found that the agent cannot start the task. The next ordinary poll clears the code.
+UPDATE bridge_delegations
+   SET generation = generation + 1, polls = polls + 1, failures = 0, faults = 0, poll_failures = 0,
+       error_code = 'task_not_started'
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
+RETURNING *;
+
+-- name: hold
+-- The task waits for an operator, for up to $4. Later jobs pass it, and the room gets the notice $5
+-- with the text $6.
+WITH job AS (
+    UPDATE bridge_delegations
+       SET generation = generation + 1, held = true, retryable = false,
+           deadline_at = statement_timestamp() + $4::interval
+     WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
+    RETURNING *
+), notice AS (
+    INSERT INTO bridge_room_notices
+           (notice_id, kind, room_id, ghost, sender, reply_to, thread_root, body, notify)
+    SELECT $5, 'held', coalesce(moved_to, room_id), ghost, sender,
+           CASE WHEN origin = 'message' AND moved_to IS NULL THEN event_id END,
+           CASE WHEN moved_to IS NULL THEN thread_root END, $6, true
+      FROM job
+    ON CONFLICT DO NOTHING
+), woken AS (
+    SELECT pg_notify('bridge_work', '') FROM job
+)
+SELECT job.*, (SELECT count(*) FROM woken) AS woken FROM job;
+
+-- name: explain_failure
+-- Precedes `result`. $4 the cause, $5 whether `!retry` applies.
+UPDATE bridge_delegations SET generation = generation + 1, cause = $4, retryable = $5
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+RETURNING *;
+
 -- name: spent
 UPDATE bridge_delegations SET generation = generation + 1, cost = $4
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3

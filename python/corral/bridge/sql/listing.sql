@@ -3,12 +3,13 @@
 
 -- name: matching
 -- $1 state, $2 origin, $3 sender, $4 room, $5 agent, $6 attention, $7 only open jobs, $8 since,
--- $9 until, $10 held tasks, $11 how long a failure is shown, $12 stalled after, $13 overdue after
+-- $9 until, $10 held tasks, $11 how long a failure is shown, $12 stalled after, $13 overdue after,
+-- $14 blocked tasks, $15 dismissed requests
 WITH requests AS (
     SELECT seq AS position, job_id AS id, created_at, terminal_at, input_deadline_at,
            CASE origin WHEN 'message' THEN 'matrix' ELSE origin END AS origin, origin_name,
            CASE WHEN origin <> 'webhook' THEN nullif(sender, '') END AS sender,  -- not its approver
-           room_id AS room, ghost AS agent,
+           room_id AS room, ghost AS agent, cause, nullif(sender, '') AS answerer,
            CASE
                WHEN terminal_at IS NOT NULL THEN CASE
                    WHEN reason IN ('answered', 'nothing_to_report') THEN 'answered'
@@ -22,10 +23,15 @@ WITH requests AS (
                                    'input_timeout', 'asker_gone') THEN 'cancelled'
                    WHEN reason = 'merged' THEN 'skipped'
                    ELSE 'refused' END
-               WHEN coalesce(next_task_id, task_id) = ANY ($10::text[]) THEN 'held'
+               WHEN held AND state = 'awaiting_task'
+                 OR coalesce(next_task_id, task_id) = ANY ($10::text[]) THEN 'held'
                WHEN state = 'awaiting_input' THEN 'question'
                -- It keeps failing, or its worker is gone, or it has no reply for too long.
-               WHEN greatest(failures, poll_failures) > 0 AND created_at < now() - $12::interval
+               -- A refused token or a full agent sets a code, but counts no failure.
+               WHEN (greatest(failures, poll_failures) > 0
+                     OR state <> 'reply_pending' AND error_code <> 'rate_limited'
+                     OR error_code LIKE 'm\_%\_token') AND created_at < now() - $12::interval
+                 OR state = 'awaiting_task' AND coalesce(next_task_id, task_id) = ANY ($14::text[])
                  OR state <> 'pending' AND greatest(due_at, lease_expires_at) < now() - $12::interval
                  OR greatest(created_at, (SELECT max(c.created_at) FROM bridge_delegation_controls AS c
                                            WHERE c.job_id = d.job_id AND c.kind = 'continuation'))
@@ -53,8 +59,9 @@ WITH requests AS (
             WHERE NOT $7 AND reason NOT IN ('answered', 'nothing_to_report')
               AND created_at >= now() - $11::interval)))
 ), flagged AS (
-    SELECT *, coalesce(unresolved, state IN ('stuck', 'held')
-                       OR state = 'failed' AND created_at >= now() - $11::interval) AS attention
+    SELECT *, coalesce(unresolved, (state IN ('stuck', 'held')
+                        OR state = 'failed' AND created_at >= now() - $11::interval)
+                       AND NOT id || ' ' || state = ANY ($15::text[])) AS attention
       FROM requests
 ), matching AS (
     SELECT * FROM flagged
@@ -64,22 +71,22 @@ WITH requests AS (
 )
 
 -- name: page
--- $14 the position to start before, $15 limit
+-- $16 the position to start before, $17 limit
 SELECT position, id, origin, origin_name, sender, room, agent, state, reason, attention, event_id,
-       task_id, floor(extract(epoch FROM created_at) * 1000)::bigint AS at_ms,
+       task_id, cause, answerer, floor(extract(epoch FROM created_at) * 1000)::bigint AS at_ms,
        floor(extract(epoch FROM terminal_at) * 1000)::bigint AS ended_ms,
        floor(extract(epoch FROM input_deadline_at) * 1000)::bigint AS expires_ms
-  FROM matching WHERE position < $14 ORDER BY position DESC LIMIT $15;
+  FROM matching WHERE position < $16 ORDER BY position DESC LIMIT $17;
 
 -- name: total
 SELECT count(*) AS total FROM matching;
 
 -- name: buckets
--- $14 the length of a bucket
+-- $16 the length of a bucket
 SELECT (extract(epoch FROM start) * 1000)::bigint AS start_ms, state, requests,
        coalesce(extract(epoch FROM total) * 1000, 0)::bigint AS sum_ms,
        coalesce(extract(epoch FROM longest) * 1000, 0)::bigint AS max_ms
-  FROM (SELECT date_bin($14::interval, created_at, 'epoch') AS start, state, count(*) AS requests,
+  FROM (SELECT date_bin($16::interval, created_at, 'epoch') AS start, state, count(*) AS requests,
                sum(terminal_at - created_at) AS total, max(terminal_at - created_at) AS longest
           FROM matching GROUP BY 1, 2) AS buckets;
 

@@ -40,7 +40,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        d.notice_pending, d.notice_event_id, d.resolved_at, d.resolved_note, d.resolved_by,
        ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
               ORDER BY seq) AS merged,
-       d.origin, d.origin_name, d.canceled_by, d.faults, t.txn_id, t.epoch,
+       d.origin, d.origin_name, d.canceled_by, d.faults, d.cause, d.held, t.txn_id, t.epoch,
        d.lease_expires_at > statement_timestamp() AS lease_valid,
        extract(epoch FROM d.due_at - statement_timestamp())::float8 AS due_in_s,
        extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s,
@@ -76,6 +76,9 @@ SELECT state, count(*) AS jobs,
 -- name: unresolved
 SELECT state, count(*) AS jobs FROM bridge_delegations
  WHERE state IN ('ambiguous', 'dead') AND resolved_at IS NULL GROUP BY state;
+
+-- name: failed_runs
+SELECT ghost, failures FROM bridge_failed_runs;
 
 -- name: conflicts
 SELECT coalesce(sum(times), 0)::bigint FROM bridge_transaction_conflicts;

@@ -113,8 +113,11 @@ UPDATE bridge_schedules
  WHERE room_id = $1 AND ghost = $2 AND state <> 'ended';
 
 -- name: add_notice
-INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body)
-VALUES ($1, 'schedule', $2, $3, coalesce($4, ''), $5, $6) ON CONFLICT DO NOTHING;
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body, notify)
+VALUES ($1, 'schedule', $2, $3, coalesce($4, ''), $5, $6, $7) ON CONFLICT DO NOTHING;
+
+-- name: label_run
+UPDATE bridge_delegations SET excerpt = $2 WHERE job_id = $1;
 
 -- name: set_reply
 UPDATE bridge_room_notices SET body = $2 WHERE notice_id = $1;

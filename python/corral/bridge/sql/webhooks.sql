@@ -53,6 +53,10 @@ ON CONFLICT (name) DO UPDATE SET ghost = $2, address = $3, room_id = $4;
 INSERT INTO bridge_webhooks (name, refusal, refused_at) VALUES ($1, $2, statement_timestamp())
 ON CONFLICT (name) DO UPDATE SET refusal = $2, refused_at = excluded.refused_at;
 
+-- name: store_loss
+INSERT INTO bridge_webhooks (name, loss, lost_at) VALUES ($1, $2, statement_timestamp())
+ON CONFLICT (name) DO UPDATE SET loss = $2, lost_at = excluded.lost_at;
+
 -- name: list
 -- The hooks $1, with their deliveries of the last 24 hours.
 SELECT name, h.room_id, h.refusal,

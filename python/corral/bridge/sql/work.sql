@@ -178,7 +178,7 @@ UPDATE bridge_delegations AS d
   FROM taken
  WHERE d.job_id = taken.job_id
 RETURNING d.job_id, d.event_id, d.room_id, d.ghost, d.thread_root, d.notice_pending, d.canceled_by,
-          d.origin, d.origin_name, d.created_at, d.terminal_at,
+          d.origin, d.origin_name, d.created_at, d.terminal_at, d.sender, d.excerpt,
           extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s;
 
 -- name: notice_sent

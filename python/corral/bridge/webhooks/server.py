@@ -85,6 +85,7 @@ class WebhookServer:
         }
         self._storing = asyncio.Lock()  # admissions take turns anyway; this spares the pool
         self._refusals: dict[str, Result] = {}  # the latest of each hook, until it is reported
+        self._losses: dict[str, Result] = {}  # likewise, of authenticated requests
         self._counter = make_counter(metrics, hooks)
 
     @contextlib.asynccontextmanager
@@ -153,10 +154,17 @@ class WebhookServer:
                 return Receipt(Result(problem))
             crashpoint(crashpoints.VERIFIED)
             limit = self._settings.agents[settings.agent].prompt_max_bytes
-            delivery = hook.parse(headers, body, limit)
-            if limit and len((delivery.prompt or "").encode()) > limit:
-                return Receipt(Result.TOO_LARGE)
-            return await self._store_within_rate(hook, delivery)
+            receipt = Receipt(Result.UNAVAILABLE)
+            try:
+                delivery = hook.parse(headers, body, limit)
+                if limit and len((delivery.prompt or "").encode()) > limit:
+                    receipt = Receipt(Result.TOO_LARGE)
+                else:
+                    receipt = await self._store_within_rate(hook, delivery)
+            finally:
+                if _STATUS[receipt.result] >= 400:
+                    self._losses[hook.name] = receipt.result
+            return receipt
 
     async def _store_within_rate(self, hook: Hook, delivery: Delivery) -> Receipt:
         """Only what is stored uses up the rate. Skipped events have a bucket of their own."""
@@ -198,6 +206,9 @@ class WebhookServer:
 
     async def _report_refusals(self) -> None:
         """Only the latest is logged and stored, so that a flood cannot fill the disk."""
+        for name, result in list(self._losses.items()):
+            await self._ledger.execute(SQL["store_loss"], name, result.value)
+            del self._losses[name]
         for name, result in list(self._refusals.items()):
             _log.warning("webhook request refused", hook=name, code=result.value)
             await self._ledger.execute(SQL["store_refusal"], name, result.value)

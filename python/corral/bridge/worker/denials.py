@@ -75,6 +75,9 @@ class DenialNotices:
         if row["notice_pending"] in BUDGET_REASONS:
             reset = self.policy.limits.budgets.describe_reset(row["terminal_at"])
             where = replace(where, note=reset)
+        if row["excerpt"] and not row["canceled_by"]:  # a schedule's owner is not watching
+            note = f"{where.note} {messages.PURPOSE} {row['excerpt']}".lstrip()
+            where = replace(where, note=note, notify=row["sender"] or None)
         content = self.contents.notice(where, row["notice_pending"], our_id=txn_id)
         if self.homeserver.rules.has_accounts and row["notice_pending"] != Reason.CANCELED:
             counts = dict(await self.ledger.fetch(REFUSALS["count_refusals"], row["job_id"]))

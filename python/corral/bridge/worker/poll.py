@@ -1,22 +1,26 @@
 """Follow a task with `GetTask` while it runs and while it waits for an answer from the room."""
 
 import contextlib
+from datetime import timedelta
 from typing import Final
 
 from corral.bridge import crashpoints, domain, ports
 from corral.bridge.a2a.errors import TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason, State
-from corral.bridge.worker import controls, preflight, questions, submit
+from corral.bridge.worker import controls, preflight, questions, send_event, submit
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.progress import Progress
 from corral.bridge.worker.questions import Verdict
 from corral.bridge.worker.send_event import Undeliverable
 from corral.bridge.worker.subscription import Subscription
+from corral.core import a2a
 from corral.core.crashpoints import crashpoint
 
 POLL_MIN_S: Final = 0.005
 UNSUBSCRIBED_POLL_MAX_S: Final = 1.0
 INPUT_POLL_MIN_S: Final = 0.5
+UNPUBLISHED_AFTER_S: Final = 30.0
+HELD_MAX: Final = timedelta(days=7)  # replaces the timeout of a task that waits for an operator
 
 
 async def poll_task(run: JobRun) -> None:
@@ -82,8 +86,33 @@ async def _apply_status(
     elif not await submit.finish_if_done(run, view):
         if job.resumed_generation != job.input_generation:
             await run.lease.resume_task()
-        await run.lease.record_poll()
+        if view.notice == a2a.HELD_OUTCOME:
+            await _wait_for_operator(run, view, age_s)
+        if await _is_unpublished(run, view, age_s):
+            await run.lease.record_unstarted_task()
+        else:
+            await run.lease.record_poll()
         await progress.show(view, age_s)
+
+
+async def _wait_for_operator(run: JobRun, view: ports.TaskView, age_s: float) -> None:
+    """Tell the room once, and free the worker between polls."""
+    if not run.job.held:
+        text = f"{send_event.reply_place(run).header} {view.text}".strip()
+        await run.lease.hold(notice=text, timeout=HELD_MAX)
+        crashpoint(crashpoints.ROOM_NOTICE)
+    await run.lease.record_poll()
+    if ((await run.lease.read_clocks()).task_s or 0.0) > 0:
+        await run.lease.release(max(domain.poll_delay_s(age_s, run.rng), INPUT_POLL_MIN_S))
+        raise Released
+
+
+async def _is_unpublished(run: JobRun, view: ports.TaskView, age_s: float) -> bool:
+    """The gateway's tasks are `submitted` until Redis has them. Other agents may queue theirs."""
+    if view.state is not ports.TaskState.SUBMITTED or age_s < UNPUBLISHED_AFTER_S:
+        return False
+    card = await run.agents.card(run.job.ghost)
+    return isinstance(card, ports.Card) and card.idempotent_for_s is not None
 
 
 async def _handle_failed_poll(

@@ -5,9 +5,10 @@ import dataclasses
 from collections.abc import Sequence
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import Reason, State
+from corral.bridge.domain import RETRYABLE, Reason, State
 from corral.bridge.ids import Stage
-from corral.bridge.matrix.messages import CONTINUED, MUTED_SIGN
+from corral.bridge.ledger.jobs import Job
+from corral.bridge.matrix.messages import CONTINUED, HOW_TO_RETRY, MUTED_SIGN, NOTICES, PURPOSE
 from corral.bridge.ports import Content, Reader
 from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
@@ -23,6 +24,7 @@ from corral.bridge.worker.send_event import (
 from corral.core.crashpoints import crashpoint
 
 NOTIFY_AFTER_S = 10.0
+RETRY_OFFER = f"Part of the work may have run. {HOW_TO_RETRY}"
 REASONS_WITH_TEXT = frozenset(
     {Reason.ANSWERED, Reason.TASK_FAILED, Reason.RUN_FAILED, Reason.TASK_REJECTED}
 )
@@ -116,6 +118,17 @@ def _first_txn_id(run: JobRun) -> str:
     return event_txn_id(run, Stage.EDIT if run.job.placeholder else Stage.PRIMARY)
 
 
+def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
+    """Return None if the reason's own notice says everything."""
+    if job.held and reason in RETRYABLE:
+        return NOTICES[reason].removesuffix(HOW_TO_RETRY)
+    offer = RETRY_OFFER if job.retryable and job.has_event else ""
+    if reason not in REASONS_WITH_TEXT or not (job.result or offer or reason is Reason.ANSWERED):
+        return None
+    text = job.result or (NOTICES[reason] if reason is Reason.RUN_FAILED else "")
+    return "\n\n".join(filter(None, (text, note, offer)))
+
+
 def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
     """Notify the asker if the reply took long enough for them to have looked away."""
     job, contents, txn_id = run.job, run.contents, _first_txn_id(run)
@@ -123,8 +136,11 @@ def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
     where = dataclasses.replace(reply_place(run), notify=(away and job.sender) or None)
     edited = job.primary_event_id if job.placeholder and edit else None
     _, reason = intended_outcome(job)
-    if reason in REASONS_WITH_TEXT and (job.result or reason is Reason.ANSWERED):
-        text, failed = job.result or "", reason is Reason.TASK_FAILED
+    if job.excerpt and reason not in {Reason.ANSWERED, Reason.NOTHING_TO_REPORT}:
+        where = dataclasses.replace(where, note=f"{PURPOSE} {job.excerpt}")
+    text = _compose_text(job, reason, where.note)
+    if text is not None:
+        failed = reason is Reason.TASK_FAILED
         if edited:
             return contents.edit(where, edited, text, failed=failed, our_id=txn_id)
         return contents.answer(where, text, failed=failed, our_id=txn_id)

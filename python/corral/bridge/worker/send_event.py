@@ -19,6 +19,10 @@ from corral.core import logs
 
 FAULT: Final = "fault_"
 ROOM_UPGRADED: Final = "room_upgraded"
+UPLOAD_REFUSED: Final = (
+    "The file `{name}` is missing: the homeserver refused its upload (`{code}`). "
+    "Ask the operator to check the size limit and the media quota."
+)
 UPGRADES_MAX: Final = 5  # successive room upgrades that a reply follows
 
 _log = logs.get("bridge.posting")
@@ -247,7 +251,10 @@ async def _join_room(run: JobRun, refused: ports.Forbidden) -> None:
 async def prepare_artifact(
     run: JobRun, where: ports.Place, artifact: ports.Artifact, txn_id: str
 ) -> ports.Content:
-    """Upload a file if needed, and return its event's content. A retry may upload it again."""
+    """Upload a file if needed, and return its event's content. A retry may upload it again.
+
+    If the homeserver refuses the file, the content is a notice about it.
+    """
     job, data = run.job, artifact.data
     if data is None and artifact.text is not None and not run.contents.fits(artifact):
         data = artifact.text.encode("utf-8", "replace")
@@ -255,7 +262,18 @@ async def prepare_artifact(
         return run.contents.artifact(where, artifact, None, our_id=txn_id)
 
     upload = job.ghost, data, artifact.media_type, artifact.name, job.room_id
-    uploaded = await retry_request(run, lambda: run.homeserver.client.upload(*upload))
+
+    async def try_upload() -> ports.Uploaded | str | ports.Problem:
+        response = await run.homeserver.client.upload(*upload)
+        return response.code if isinstance(response, ports.Forbidden | ports.TooLarge) else response
+
+    uploaded: ports.Uploaded | str = await retry_request(run, try_upload)
+    if isinstance(uploaded, str):
+        _log.warning("upload refused", job_id=job.job_id, code=uploaded)
+        where = dataclasses.replace(where, notify=job.sender or None)
+        name = " ".join((artifact.name or artifact.artifact_id).replace("`", "'").split())
+        text = UPLOAD_REFUSED.format(name=name[: messages.NAME_MAX_CHARS], code=uploaded.upper())
+        return run.contents.answer(where, text, failed=False, our_id=txn_id)[0]
     content = run.contents.artifact(where, artifact, uploaded.uri, our_id=txn_id)
     if uploaded.file is None:
         return content

@@ -12,13 +12,16 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
+from corral.bridge.ledger.lease import failure_details
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.worker import blocking, budget_check, merge, preflight
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
-from corral.core import a2a
+from corral.core import a2a, health
 from corral.core.crashpoints import crashpoint
+from corral.core.text import without_control
 
 CANCEL_TIMEOUT_S: Final = 5.0  # timeout of a best-effort cancellation
+CAUSE_MAX_CHARS: Final = 300
 DECLINED: Final = "The agent declined this request."
 _CONTEXT_REFUSALS: Final = frozenset(
     {INVALID_PARAMS_CODE, "a2a_rpc_invalid_request", "a2a_rpc_unsupported_operation"}
@@ -214,6 +217,8 @@ async def finish_if_done(
         reason, text = Reason.TASK_INTERRUPTED, ""
     elif reason is Reason.TASK_FAILED and view.notice:
         reason = Reason.RUN_FAILED
+    if reason in {Reason.TASK_FAILED, Reason.RUN_FAILED}:
+        together = [*together, _explain_failure(view)]
     if text and reason is Reason.TASK_REJECTED:
         text = f"{DECLINED}\n\n{text}"
     await run.commit_result(
@@ -226,6 +231,17 @@ async def finish_if_done(
         task_id=view.task_id,
     )
     return True
+
+
+def _explain_failure(view: ports.TaskView) -> Change:
+    """Only a notice's first line is the server's own. The agent's text so far may follow it."""
+    has_failed = view.notice in health.FAILED_OUTCOMES
+    cause = None
+    if has_failed or view.notice in health.UNUSABLE_OUTCOMES:
+        cause = (
+            without_control(view.text.strip().partition("\n")[0][:CAUSE_MAX_CHARS]) or view.notice
+        )
+    return failure_details(cause, retryable=has_failed or not view.notice)
 
 
 async def _recover_call(run: JobRun, code: str) -> None:

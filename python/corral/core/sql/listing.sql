@@ -2,8 +2,9 @@
 
 -- name: matching
 , flagged AS (
-  SELECT *, state IN ('stuck', 'held')
-            OR state IN ('failed', 'unknown') AND at_ms >= :failed_since_ms AS attention
+  SELECT *, (state IN ('stuck', 'held')
+             OR state IN ('failed', 'unknown') AND at_ms >= :failed_since_ms)
+            AND id || ' ' || state NOT IN (SELECT value FROM json_each(:dismissed)) AS attention
   FROM requests
 ), matching AS (
   SELECT * FROM flagged

@@ -6,6 +6,7 @@ Queries use their own SQLite connection, so they never delay a commit.
 import asyncio
 import importlib
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from corral.core import listing
@@ -109,10 +110,12 @@ class LookupHandlers:
     async def requests(self, request: Request) -> dict[str, object]:
         """Answer a `listing.Query` about this agent's turns."""
         query, agent = listing.Query.parse(request.get("query")), self._daemon.agent
+        blocked = self._operations.list_blocked()
         async with await self._open_reader() as reader:
-            return await listing.read_requests(
-                reader, LISTING, query, f"cowboy {agent}", name=agent
+            found = await listing.read_requests(
+                reader, LISTING, replace(query, blocked=blocked), f"cowboy {agent}", name=agent
             )
+        return found | {"blocked": [f"{agent}.{source}" for source in blocked]}
 
     async def integrity(self, _request: Request) -> dict[str, object]:
         """Run SQLite's integrity check. The result is `ok` or the first problem found."""

@@ -18,6 +18,9 @@ WITH marked AS (
            WHEN state = 'held' THEN 'held'
            WHEN terminal_at_ms IS NULL THEN CASE
              WHEN received_at_ms < :now_ms - :overdue_ms THEN 'stuck'
+             WHEN received_at_ms < :now_ms - :stalled_ms AND source_id IN (
+               SELECT id FROM sources WHERE name IN (SELECT value FROM json_each(:blocked)))
+               THEN 'stuck'
              WHEN started_at_ms IS NOT NULL THEN 'running'
              WHEN state = 'dispatched' AND received_at_ms < :now_ms - :stalled_ms THEN 'stuck'
              ELSE 'queued'
@@ -31,6 +34,7 @@ WITH marked AS (
            ELSE 'failed'
          END AS state,
          coalesce(outcome, state) AS reason, NULL AS event_id,
+         iif(slot = 'notice', detail, NULL) AS cause,
          iif(of_task AND incarnation > 0, thread, NULL) AS task_id
   FROM marked
   WHERE NOT (of_task AND source_id IN (

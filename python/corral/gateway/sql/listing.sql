@@ -16,10 +16,11 @@ WITH requests AS (
            WHEN state = 'rejected' THEN 'refused'
            WHEN state = 'failed'
              THEN iif(notice IN (SELECT value FROM json_each(:interrupted)), 'unknown', 'failed')
-           WHEN task_id IN (SELECT value FROM json_each(:held)) THEN 'held'
+           WHEN notice = 'held' OR task_id IN (SELECT value FROM json_each(:held)) THEN 'held'
            WHEN state = 'input-required' THEN 'question'
-           WHEN state = 'submitted'
-             THEN iif(changed_at_ms < :now_ms - :stalled_ms, 'stuck', 'queued')
+           WHEN state = 'submitted' OR agent IN (SELECT value FROM json_each(:blocked))
+             THEN iif(changed_at_ms < :now_ms - :stalled_ms, 'stuck',
+                      iif(state = 'submitted', 'queued', 'running'))
            ELSE iif(changed_at_ms < :now_ms - :overdue_ms, 'stuck', 'running')
          END AS state,
          coalesce(nullif(notice, ''), state) AS reason, NULL AS event_id, task_id

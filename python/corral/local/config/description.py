@@ -31,6 +31,7 @@ BRIDGE_DEFAULTS: Final[Mapping[str, Any]] = {
     "order": "conversation",
     "agent_share": 0.75,
     "encryption": True,
+    "operator": USER,
     "unprompted_budget": {"runs": 100, "run_time_s": 7_200, "cost": 10},
 }
 # A schedule or webhook also defaults to the first agent and the trial room.
@@ -38,7 +39,15 @@ SCHEDULE_DEFAULTS: Final[Mapping[str, Any]] = {"owner": USER}
 HOOK_DEFAULTS: Final[Mapping[str, Any]] = {"auth": "bearer", "approver": USER, "burst": 64}
 HOOK_ROOM_CAPACITY: Final = 128  # webhooks get half of it
 # TOML has no null, so `false` removes these defaults.
-REMOVABLE: Final = ("unprompted_budget", "runs", "run_time_s", "cost", "owner", "approver")
+REMOVABLE: Final = (
+    "unprompted_budget",
+    "runs",
+    "run_time_s",
+    "cost",
+    "owner",
+    "approver",
+    "operator",
+)
 # Settings that connect the services to each other. Another value would keep them from starting.
 MANAGED: Final[Mapping[str, tuple[str, ...]]] = {
     "bridge": (
@@ -123,7 +132,7 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
         local,
         default_agent,
         demo=tables.get("demo", False) or not names or (has_accounts and ECHO in declared),
-        bridge=_read_bridge_settings(tables, folder, default_agent),
+        bridge={"watched_disks": [str(directory)]} | _read_bridge_settings(tables, folder, default_agent),
         gateway=tables.get("gateway", {}),
         synapse=tables.get("synapse", {}),
         synapse_database=tables.get("synapse_database"),

@@ -85,7 +85,9 @@ function formatTime(time, precision = { second: "2-digit" }) {
 
 // ---- lists of requests
 
-const describeReason = (m) => ![m.reason, "answered", "question", "held"].includes(m.state) && h("small", {}, m.reason);
+const describeReason = (m) =>
+  m.cause ? h("small", {}, m.cause) : ![m.reason, "answered", "question", "held"].includes(m.state) && h("small", {}, m.reason);
+const room = (name, id) => (name ? h("span", { title: id }, name) : id);
 
 function requestTable(messages, last = { Duration: (m) => formatDuration(m.duration_s) }) {
   return table("table.requests", {
@@ -94,7 +96,7 @@ function requestTable(messages, last = { Duration: (m) => formatDuration(m.durat
     Agent: (m) => m.agent,
     Origin: (m) => [m.origin, h("small", {}, m.origin_name)],
     Sender: (m) => m.sender,
-    Room: (m) => m.room,
+    Room: (m) => room(m.room_name, m.room),
     ...last,
   }, messages);
 }
@@ -185,7 +187,9 @@ async function overview(params, load) {
     Object.keys(data.unavailable).length > 0 && h("p.soft", {}, `Not counted: ${Object.keys(data.unavailable).map((name) => SERVICES[name] ?? name).join(", ")}.`),
   ]);
   await load("questions", "messages", { state: "question", limit: 10 }, (data) => [
-    data.messages.length ? requestTable(data.messages, { Open: (m) => m.expires && `until ${formatTime(m.expires, {})}` })
+    data.messages.length ? requestTable(data.messages, {
+      "Waits for": (m) => [m.answerer, m.expires && h("small", {}, `until ${formatTime(m.expires, {})}`)],
+    })
       : empty(qualify("No agent is waiting for an answer", data)),
     data.cursor && h("p.more", {}, link("messages", { state: "question" }, "Show all")),
   ]);
@@ -195,7 +199,7 @@ async function overview(params, load) {
 // ---- schedules, webhooks and budgets
 
 const mark = (tone, text, detail) => [h(`span.state.${tone}`, {}, text), detail && h("small", {}, detail)];
-const agentInRoom = (agent, room) => [agent, h("small", {}, room)];
+const agentInRoom = (agent, name, id) => [agent, h("small", {}, room(name, id))];
 const usage = (measure, format) => ({ used, limit, exhausted }) =>
   limit[measure] == null ? format(used[measure]) : [
     `${format(used[measure])} of ${format(limit[measure])}`,
@@ -208,8 +212,8 @@ const TABLES = {
     columns: {
       Schedule: (s) => [s.schedule_id, h("small", {}, s.owner)],
       State: (s) => mark(s.state === "active" ? "ok" : "warn", s.state, s.reason),
-      Agent: (s) => agentInRoom(s.ghost, s.room_id),
-      Rule: (s) => [s.rule, h("small", {}, s.time_zone)],
+      Agent: (s) => agentInRoom(s.ghost, s.room_name, s.room_id),
+      When: (s) => h("span", { title: `${s.rule} (${s.time_zone})` }, s.when ?? s.rule),
       "Next run": (s) => s.next_at && formatTime(s.next_at, {}),
       "Last run": (s) => [s.last_run_at && formatTime(s.last_run_at, {}), " ", s.last_reason,
         h("small", {}, `${count(s.runs, "run")}, ${s.skips} skipped`)],
@@ -219,7 +223,7 @@ const TABLES = {
     title: "Webhooks", none: "No webhook is configured.", all: "a2a-bridge webhooks",
     columns: {
       Webhook: (w) => [w.name, h("small", {}, w.auth)],
-      Agent: (w) => agentInRoom(w.agent, w.room),
+      Agent: (w) => agentInRoom(w.agent, w.room_name, w.room),
       "Last 24 hours": (w) => `${w.accepted} accepted, ${w.skipped} skipped`,
       "Latest job": (w) => w.job_id && [link("message", { id: w.job_id }, w.state), h("small", {}, w.reason)],
       "Latest refusal": (w) => w.refusal && [w.refusal, h("small", {}, `${formatDuration(w.refused_age_s)} ago`)],
@@ -271,25 +275,28 @@ function step(hop, tone) {
   return h(`li.${tone}`, {},
     h("div", {}, h("b", {}, STEPS[hop.kind] ?? hop.kind), h("small", {}, SERVICES[hop.service] ?? hop.service),
       hop.at && h("time", {}, formatTime(hop.at, precision))),
-    hop.state && h("span", {}, ["job", "task", "turn"].includes(hop.kind) && h("span.soft", {}, "now "), hop.state),
-    hop.id && h("code", { title: hop.id }, hop.id));
+    hop.state && h("span", {}, ["job", "task", "turn"].includes(hop.kind) && h("span.soft", {}, "now "), hop.state));
 }
 
 function message(params, load) {
-  return load("timeline", "timeline", params, ({ message: m, steps, gap, causes, next, facts, ...data }) => {
+  return load("timeline", "timeline", params, ({ message: m, steps, gap, causes, next, dismiss, facts, ...data }) => {
     const tone = TONES[m?.state] ?? "plain";
     const card = (title, ...children) => h("section.card", {}, h("h2", {}, title), children);
     return [
       unavailable(data),
       m && h("div.card", {}, figures([
         ["State", badge(m.state)], ["Agent", m.agent], ["Origin", [m.origin, " ", m.origin_name]], ["Received", formatTime(m.time)],
-        [m.open ? "Open for" : "Took", formatDuration(m.duration_s)], ["Sender", m.sender], ["Room", m.room],
+        [m.open ? "Open for" : "Took", formatDuration(m.duration_s)], ["Sender", m.sender], ["Room", room(m.room_name, m.room)],
       ])),
       h("div.columns", {},
         h("div", {},
           causes.length > 0 && card("Why", causes.map((text) => h("p", {}, text))),
           card("Next step", h("p", {}, next.text), next.commands.map(command),
-            next.page && h("p.soft", {}, "In the manual: ", h("code", {}, next.page))),
+            next.page && h("p.soft", {}, "In the manual: ", h("code", {}, next.page)),
+            dismiss && [h("p.soft", {}, "To remove it from the requests that need attention:"), command(dismiss)]),
+          h("details.card", {}, h("summary", { "data-key": "ids" }, "Ids"),
+            [...steps, { kind: "Room", id: m?.room }].map((hop) =>
+              hop.id && h("p", {}, h("small", {}, STEPS[hop.kind] ?? hop.kind), " ", h("code", {}, hop.id)))),
           h("details.card", {}, h("summary", { "data-key": "facts" }, "What each service recorded"),
             facts.map((fact) => h("p", {}, h("small", {}, SERVICES[fact.service]), " ", fact.text)))),
         card("Timeline", h("ol.steps", {},

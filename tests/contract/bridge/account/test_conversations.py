@@ -3,6 +3,7 @@
 import nio
 
 from corral.local.stack.bridge import BRIDGE
+from tests.contract.bridge.conversation.test_notifications import notified
 from tests.harness.bridge.account_stack import ALICE, BOB, account_stack
 from tests.harness.bridge.encrypted_stack import GHOST
 from tests.harness.bridge.nio_person import ok
@@ -50,3 +51,19 @@ async def test_old_history_and_strangers_cost_no_event():
         assert len(alice.messages(joined, GHOST)) == 1
         async with bob.raw() as raw:
             assert (await raw.members(unwanted))[GHOST] == "invite"
+
+
+async def test_an_alert_notifies_the_operator_in_their_chat():
+    async with (
+        account_stack(operator=ALICE, alert_after_s=1) as stack,
+        stack.sender(ALICE) as alice,
+    ):
+        await stack.start(BRIDGE)
+        room = await stack.accept_chat(alice)
+        await stack.run("bridge", "report", "backup", "--fault", "backup", "it failed", "retry")
+        begun = await alice.sees(room, GHOST, "Fault: backup: it failed")
+        async with stack.down():
+            await stack.run("bridge", "report", "backup")
+        ended = await alice.sees(room, GHOST, "Resolved: backup")
+        assert await notified(alice) == [begun["event_id"], ended["event_id"]]
+        assert list(alice.client.invited_rooms) == []

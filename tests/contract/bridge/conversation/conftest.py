@@ -29,6 +29,7 @@ async def bridge(deployment):
     yield deployment
     deployment.failing.clear()
     deployment.script.clear()
+    deployment.agent_status = None
     deployment.rewrite_url = deployment.rewrite_body = None
     deployment.finish()
     print(deployment.log()[logged:])  # noqa: T201  shown when the test fails

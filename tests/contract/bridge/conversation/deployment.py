@@ -61,7 +61,10 @@ class Deployment:
         agent_url, proxy_url = (f"http://{LOOPBACK}:{port}/" for port in self.ports)
         self.agent = EchoAgent(agent_url)
         self.received, self.requests, self.failing, self.script = [], [], {}, {}
+        self._notices = {}
         self.data_parts = {}  # added to the reply to a text
+        self.files = {}  # the name of a file in the reply to a text
+        self.agent_status = None  # the agent's response to every call
         self.rewrite_url = self.rewrite_body = None  # imitate another homeserver
         (folder / "echo.png").write_bytes(avatar())
         agents = {
@@ -112,8 +115,12 @@ class Deployment:
     @web.middleware
     async def _record(self, request, handler):
         """`script` replaces the echo agent's reply to a text with (state, reply, notice)."""
+        if self.agent_status and request.method == "POST":
+            return web.Response(status=self.agent_status)
         response = await handler(request)
         call = await request.json() if request.method == "POST" else {}
+        if call.get("method") == "GetTask":
+            return self._add_notice(response)
         if call.get("method") != "SendMessage":
             return response
         parts, body = call["params"]["message"]["parts"], json.loads(response.body)
@@ -133,9 +140,20 @@ class Deployment:
             view["status"]["message"]["metadata"] = {APPROVAL_KEY: {"id": "1"}}
         if text in self.data_parts:
             view["artifacts"] = [{"artifactId": "data", "parts": [{"data": self.data_parts[text]}]}]
+        if text in self.files:
+            part = {"raw": "eA==", "filename": self.files[text], "mediaType": "image/png"}
+            view["artifacts"] = [{"artifactId": "file", "parts": [part]}]
         for outcome in notice:
+            self._notices[task.task_id, view["status"]["state"]] = outcome
             view["status"]["message"]["metadata"] = {NOTICE_KEY: {"outcome": outcome}}
         return web.json_response(body | {"result": {"task": view}})
+
+    def _add_notice(self, response):
+        body = json.loads(response.body)
+        task = body.get("result", {"id": "", "status": {"state": ""}})
+        if outcome := self._notices.get((task["id"], task["status"]["state"])):
+            task["status"]["message"]["metadata"] = {NOTICE_KEY: {"outcome": outcome}}
+        return web.json_response(body)
 
     async def _forward(self, request):
         self.requests.append(request.path)

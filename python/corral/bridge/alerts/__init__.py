@@ -1,0 +1,1 @@
+"""Tell the operator when a fault begins and when it ends."""

@@ -1,0 +1,146 @@
+"""Find the room in which an agent's user can notify the operator, or create one."""
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from mautrix.api import Path
+
+from corral.bridge.doctor import faults
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.matrix.addresses import resolve_room
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.fields import as_id, as_list
+from corral.bridge.ports import Forbidden, Problem
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/alerts.sql")
+ROOM_NAME: Final = "Corral alerts"
+NOT_JOINED: Final = "not_joined"
+NO_CHAT: Final = "no_direct_chat"
+
+
+class Route(NamedTuple):
+    """With a `problem`, a message can be posted but notifies nobody."""
+
+    ghost: str
+    room_id: str
+    problem: str | None = None
+
+
+@dataclass
+class OperatorRoom:
+    """`operator` is a user id, a room id or an alias."""
+
+    operator: str
+    ledger: Ledger
+    client: MatrixRooms
+    directory: RoomDirectory
+
+    @property
+    def user(self) -> str:
+        return self.operator if self.operator.startswith("@") else ""
+
+    async def find_route(self, *, may_search: bool, may_invite: bool) -> Route | Problem:
+        """Check the room, and store the result. `may_search` allows a look at every room."""
+        row = await self.ledger.fetchrow(faults.SQL["operator_room"], self.operator)
+        known = None
+        if row and row["ghost"] in self.client.options.ghosts:
+            known = Route(row["ghost"], row["room_id"])
+        if self.user:
+            route = await self._find_chat(known, may_search=may_search, may_invite=may_invite)
+        else:
+            route = await self._search()
+        if isinstance(route, Route):
+            await self._store(route)
+        elif isinstance(route, Forbidden):
+            await self.ledger.execute(SQL["store_room"], self.operator, None, None, route.code)
+        return route
+
+    async def _store(self, route: Route) -> None:
+        await self.ledger.execute(SQL["store_room"], self.operator, *route)
+
+    async def _find_chat(
+        self, known: Route | None, *, may_search: bool, may_invite: bool
+    ) -> Route | Problem:
+        """Prefer a chat that the user has joined to a room of our own that they have not."""
+        route = await self._check_chat(known) if known else Forbidden(NO_CHAT)
+        is_lacking = route.problem if isinstance(route, Route) else isinstance(route, Forbidden)
+        if not (is_lacking and may_search):
+            return route
+        found = await self._search()
+        if isinstance(found, Forbidden):
+            found = await self._search_groups()
+        if not isinstance(found, Forbidden):
+            return found
+        if not may_invite:
+            return route
+        route = route if isinstance(route, Route) else await self._create_room()
+        return await self._invite(route) if isinstance(route, Route) else route
+
+    async def _check_chat(self, known: Route) -> Route | Problem:
+        route = await self._resolve(known.ghost, known.room_id)
+        if not isinstance(route, Route):
+            return route
+        member = await self.client.state(route.ghost, route.room_id, "m.room.member", self.user)
+        if not isinstance(member, dict):
+            return member
+        if member.get("membership") == "join":
+            return route
+        name = await self.client.state(route.ghost, route.room_id, "m.room.name")
+        if not isinstance(name, dict):
+            return name
+        if name.get("name") != ROOM_NAME:  # the user has left their own chat
+            return Forbidden(NOT_JOINED)
+        return route._replace(problem=NOT_JOINED)
+
+    async def _search(self) -> Route | Problem:
+        route: Route | Problem = Forbidden("not_in_room")
+        for ghost in self.client.options.ghosts:
+            route = await self._resolve(ghost, self.operator)
+            if not isinstance(route, Forbidden):
+                break
+        return route
+
+    async def _search_groups(self) -> Route | Problem:
+        """Find a room in which the user is alone with several agents."""
+        agents = {self.client.user_id(ghost) for ghost in self.client.options.ghosts}
+        ghost = next(iter(self.client.options.ghosts))
+        joined = await self.client.get(ghost, Path.v3.joined_rooms)
+        if not isinstance(joined, dict):
+            return joined
+        for room_id in sorted(filter(None, map(as_id, as_list(joined.get("joined_rooms"))))):
+            room = await self.directory.get(room_id)
+            if isinstance(room, Room) and 1 < len(room.ghosts) >= room.members_min - 1:
+                members = await self.client.joined_members(ghost, room_id)
+                if isinstance(members, frozenset) and members - agents == {self.user}:
+                    return await self._resolve(ghost, room_id)
+        return Forbidden(NO_CHAT)
+
+    async def _resolve(self, ghost: str, address: str) -> Route | Problem:
+        room_id = await resolve_room(self.client, self.directory, ghost, address)
+        if not isinstance(room_id, str):
+            return room_id
+        may_speak = await self.client.may_speak(ghost, room_id)
+        if not isinstance(may_speak, bool):
+            return may_speak
+        return Route(ghost, room_id) if may_speak else Forbidden("may_not_speak")
+
+    async def _create_room(self) -> Route | Problem:
+        """The room is stored before the invitation, so that a kill causes no second one."""
+        ghost = next(iter(self.client.options.ghosts))
+        options = {"name": ROOM_NAME, "preset": "private_chat"}
+        created = await self.client.post(ghost, Path.v3.createRoom, options)
+        if not isinstance(created, dict):
+            return created
+        route = Route(ghost, str(created.get("room_id")), NOT_JOINED)
+        await self._store(route)
+        return route
+
+    async def _invite(self, route: Route) -> Route | Problem:
+        """A user who has declined, or has left, is not invited again."""
+        member = await self.client.state(route.ghost, route.room_id, "m.room.member", self.user)
+        if member == {}:
+            path = Path.v3.rooms[route.room_id].invite
+            member = await self.client.post(route.ghost, path, {"user_id": self.user})
+        return route if isinstance(member, dict) else member

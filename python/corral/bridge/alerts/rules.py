@@ -1,0 +1,88 @@
+"""Decide which faults to announce, and word the message. No I/O.
+
+Every delay is a multiple of `after`, the setting `alert_after_s`:
+
+- A fault that can pass by itself must last that long before it is announced.
+- A fault has ended once it has been absent for that long. Each relapse makes that wait four times
+  as long, so a fault that keeps returning stays one alert.
+- Two messages are that far apart. What happens in between goes into the next one.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Final
+
+from corral.core.findings import Finding
+
+PASSING: Final = frozenset({"requests_stuck", "homeserver_unreachable"})
+BACKOFF_FACTOR: Final = 4
+RELAPSES_MAX: Final = 4  # by default, an end is then announced after about four hours
+REMEMBERED_FOR: Final = timedelta(hours=24)  # a fault that returns within this time is a relapse
+LISTED_MAX: Final = 10
+
+
+class State(StrEnum):
+    SEEN = "seen"  # it may pass by itself
+    DUE = "due"  # the next message announces it
+    OPEN = "open"
+    ENDED = "ended"  # kept to recognise a relapse
+
+
+@dataclass(frozen=True, slots=True)
+class Alert:
+    """A fault, identified by `subject` and `code`. It was found at `first_at` and `last_at`."""
+
+    subject: str
+    code: str
+    text: str
+    hint: str
+    first_at: datetime
+    last_at: datetime
+    state: State = State.SEEN
+    relapses: int = 0
+
+
+def observe_faults(
+    alerts: Iterable[Alert], faults: Iterable[Finding], now: datetime, after: timedelta
+) -> list[Alert]:
+    """Return the alerts after a check that found `faults`."""
+    known = {(one.subject, one.code): one for one in alerts if now - one.last_at < _keep(one)}
+    found = {(fault.check, fault.code): fault for fault in faults}
+    for key, alert in known.items():
+        if key not in found and alert.state == State.SEEN:
+            known[key] = replace(alert, state=State.ENDED, relapses=alert.relapses - 1)
+    for key, fault in found.items():
+        alert = known.get(key) or Alert(*key, "", "", now, now)
+        if alert.state == State.ENDED:
+            alert = Alert(*key, "", "", now, now, relapses=min(alert.relapses + 1, RELAPSES_MAX))
+        has_lasted = fault.code not in PASSING or now - alert.first_at >= after
+        state = State.DUE if alert.state == State.SEEN and has_lasted else alert.state
+        known[key] = replace(alert, text=fault.text, hint=fault.hint, last_at=now, state=state)
+    return [alert for alert in known.values() if alert.relapses >= 0]
+
+
+def _keep(alert: Alert) -> timedelta:
+    return REMEMBERED_FOR if alert.state == State.ENDED else timedelta.max
+
+
+def announce_changes(
+    alerts: Sequence[Alert], now: datetime, after: timedelta
+) -> tuple[list[Alert], str]:
+    """Return the alerts after the next message, and its text. That is empty if there is no news."""
+    begun = [alert for alert in alerts if alert.state == State.DUE]
+    ended = [
+        alert
+        for alert in alerts
+        if alert.state == State.OPEN
+        and now - alert.last_at >= after * BACKOFF_FACTOR**alert.relapses
+    ]
+    states = dict.fromkeys(begun, State.OPEN) | dict.fromkeys(ended, State.ENDED)
+    paragraphs = [f"Fault: {one.subject}: {one.text}\nNext step: {one.hint}" for one in begun]
+    paragraphs += [f"Resolved: {one.subject}\nIt was: {one.text}" for one in ended]
+    if (more := len(paragraphs) - LISTED_MAX) > 0:
+        paragraphs[LISTED_MAX:] = [f"There are {more} more changes. See corral doctor."]
+    return [replace(one, state=states.get(one, one.state)) for one in alerts], "\n\n".join(
+        paragraphs
+    )

@@ -1,0 +1,139 @@
+"""Check for faults, queue the operator's messages as room notices, and request the heartbeat URL.
+
+A message is committed together with the state of its alerts, so it is sent once despite kills.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import astuple, dataclass, field, replace
+from datetime import timedelta
+from typing import Final
+
+import aiohttp
+
+from corral.bridge import periodic
+from corral.bridge.alerts import rules
+from corral.bridge.alerts.operator_room import SQL, OperatorRoom, Route
+from corral.bridge.connection import Connection
+from corral.bridge.doctor import faults
+from corral.bridge.doctor.checks import HomeserverFacts, check_homeserver
+from corral.bridge.ledger.budgets import list_budgets
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ports import AuthFailed, Unreachable
+from corral.bridge.settings import BridgeSettings
+from corral.core import logs
+from corral.core.crashpoints import crashpoint, register
+from corral.core.findings import Finding
+from corral.core.ids import new_uuid
+
+WRITTEN: Final = register("alerts.message.written", "an alert is written, but not committed")
+COMMITTED: Final = register("alerts.message.committed", "an alert is committed, but not sent")
+CHECKS_PER_DELAY: Final = 4
+PATIENT_PASSES: Final = 5  # before an invitation, and between later searches for a chat
+HEARTBEAT_TIMEOUT_S: Final = 10.0
+BACKLOG_MAX_S: Final = 120.0  # an older undelivered message stops the heartbeat
+
+_log = logs.get("bridge.alerts")
+
+
+@dataclass
+class AlertWatch:
+    """`noticed` is called when a message is ready to be sent."""
+
+    settings: BridgeSettings
+    ledger: Ledger
+    room: OperatorRoom
+    noticed: Callable[[], None]
+    _queued: asyncio.Event = field(default_factory=asyncio.Event)
+    _outage: Finding | None = None
+    _passes: int = 0
+
+    async def run(self, active: asyncio.Event) -> None:
+        """Watch while `active` is set, until cancelled. A slow homeserver delays no check."""
+        after_s = self.settings.alert_after_s
+        async with asyncio.TaskGroup() as group:
+            group.create_task(
+                periodic.repeat(self._check, after_s / CHECKS_PER_DELAY, active=active)
+            )
+            with contextlib.suppress(TimeoutError):  # a new deployment's chats may not exist yet
+                await asyncio.wait_for(self._queued.wait(), after_s / CHECKS_PER_DELAY)
+            await periodic.repeat(self._deliver, after_s, active=active, wake=self._queued)
+
+    async def _check(self) -> None:
+        async with self.ledger.connection() as database:
+            found = await self._find_faults(database)
+            async with database.transaction():
+                is_queued = await self._update_alerts(database, found)
+        if is_queued:
+            crashpoint(COMMITTED)
+            _log.info("alert queued", faults=sorted({finding.code for finding in found}))
+            self._queued.set()
+
+    async def _find_faults(self, database: Connection) -> list[Finding]:
+        settings = self.settings
+        found = await faults.find_faults(database, settings)
+        found += await faults.check_unresolved(database)
+        found += await faults.check_reported(database)
+        for account in await list_budgets(database, settings.budgets):
+            subject = f"{account['scope']} budget {account['name']}"
+            found += [replace(one, check=subject) for one in faults.check_budgets([account])]
+        # A loss counts for a while even if the next delivery is accepted, so that a check sees it.
+        recent = timedelta(seconds=settings.alert_after_s * 2)
+        for name, loss in await database.fetch(faults.SQL["losses"], [*settings.webhooks], recent):
+            found.append(faults.describe_loss(name, loss))
+        return [*found, self._outage] if self._outage else found
+
+    async def _update_alerts(self, database: Connection, found: list[Finding]) -> bool:
+        """Return whether a message was queued."""
+        after = timedelta(seconds=self.settings.alert_after_s)
+        now, sent_at = await database.fetchrow(SQL["lock"])
+        before = [rules.Alert(**row) for row in await database.fetch(SQL["read"])]
+        alerts, text = rules.observe_faults(before, found, now, after), ""
+        if sent_at is None or abs(now - sent_at) >= after:  # the clock may have gone back
+            alerts, text = rules.announce_changes(alerts, now, after)
+        if alerts != before:
+            await database.execute(SQL["clear"])
+            await database.executemany(SQL["store"], [astuple(alert) for alert in alerts])
+        if text:
+            await database.execute(SQL["add_message"], f"alert-{new_uuid()}", text)
+            crashpoint(WRITTEN)
+        return bool(text)
+
+    async def _deliver(self) -> float | None:
+        """Check the operator's room, and give it to the waiting messages."""
+        backlog = await self.ledger.fetchrow(SQL["backlog"])
+        # At first, the deployment may still be opening its chats. An account always opens them.
+        passes, self._passes = self._passes, self._passes + 1
+        is_waiting = backlog["unaddressed"] > 0
+        route = await self.room.find_route(
+            may_search=is_waiting or passes <= PATIENT_PASSES or passes % PATIENT_PASSES == 0,
+            may_invite=is_waiting or (passes >= PATIENT_PASSES and not self.settings.has_accounts),
+        )
+        self._outage = None
+        if isinstance(route, Unreachable | AuthFailed):
+            facts, url = HomeserverFacts(reachable=route.code), self.settings.homeserver_url
+            self._outage = next(check_homeserver(facts, url=url, sender=""))
+            return self.settings.alert_after_s / CHECKS_PER_DELAY
+        if not isinstance(route, Route):
+            if is_waiting:
+                _log.warning("an alert has no room", code=getattr(route, "code", "limited"))
+            return None
+        if is_waiting:
+            await self.ledger.execute(SQL["address"], route.ghost, route.room_id, self.room.user)
+            self.noticed()
+        is_delivering = not route.problem and backlog["oldest_s"] < BACKLOG_MAX_S
+        if is_delivering and self.settings.heartbeat_url:
+            await _request_heartbeat(self.settings.heartbeat_url)
+        return None
+
+
+async def _request_heartbeat(url: str) -> None:
+    """The URL is not logged: whoever has it can fake a heartbeat."""
+    timeout = aiohttp.ClientTimeout(total=HEARTBEAT_TIMEOUT_S)
+    try:
+        async with aiohttp.request("GET", url, timeout=timeout) as response:
+            if not response.ok:
+                _log.warning("heartbeat failed", code=f"http_{response.status}")
+    except (aiohttp.ClientError, TimeoutError) as error:
+        _log.warning("heartbeat failed", code=type(error).__name__)

@@ -1,0 +1,135 @@
+"""Find the faults that `status`, `doctor`, the metrics and the operator's alerts share."""
+
+import asyncio
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from corral.bridge.connection import Connection
+from corral.bridge.domain import Reason
+from corral.bridge.ledger import listing
+from corral.bridge.settings import BridgeSettings
+from corral.core import health
+from corral.core.clock import wall_ms
+from corral.core.findings import Finding, ok, warning
+from corral.core.listing import OVERDUE_MS, Query, State
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/faults.sql")
+HOST: Final = "host"  # the reporter of what `corral doctor` shows itself
+STUCK: Final = "requests_stuck"
+_CAUSES: Final[Mapping[str, str]] = {
+    Reason.TASK_FAILED: "the agent reports that it failed",
+    Reason.AGENT_REFUSED: "the agent does not accept requests",
+    Reason.AUTH_REQUIRED: "the agent asks for credentials",
+    Reason.AGENT_UNREACHABLE: "the agent cannot be reached",
+    Reason.TASK_UNREACHABLE: "the agent stopped responding",
+    Reason.TASK_TIMEOUT: "the agent did not finish in time",
+    Reason.TASK_LOST: "the agent lost the task",
+    Reason.TASK_INTERRUPTED: "the agent was interrupted",
+    Reason.CALL_UNCERTAIN: "the connection to the agent broke",
+    Reason.ROOM_REFUSED: "the room refused the reply",
+}
+_OVERDUE: Final = f"no reply for {OVERDUE_MS // 60_000} minutes"
+# By a job's error code, or else by its state.
+_OBSTACLES: Final = {
+    "task_not_started": "the gateway cannot pass it to Redis, which may be full or down",
+    "awaiting_task": _OVERDUE,
+    "a2a_prepared": _OVERDUE,
+    "reply_pending": "the reply is not posted",
+}
+_ROOM_HINTS: Final = {
+    "not_joined": "accept the invitation to Corral alerts, or open a direct chat with an agent",
+    "no_direct_chat": "open a direct chat with an agent, or accept its invitation",
+    "not_in_room": "invite one of the agents to that room",
+    "may_not_speak": "raise the agent's power level in that room",
+}
+
+
+async def check_health(database: Connection, settings: BridgeSettings) -> list[Finding]:
+    """Return what `status` and `doctor` show."""
+    reported = await check_reported(database, without={HOST})
+    found = [*await find_faults(database, settings), *reported]
+    if settings.operator:
+        found.append(await _check_operator_room(database, settings.operator))
+    return found
+
+
+async def find_faults(database: Connection, settings: BridgeSettings) -> list[Finding]:
+    """Return failing agents, stuck and held requests, and nearly full disks."""
+    failed = await database.fetch(SQL["failed_runs"], list(settings.agents))
+    found = [
+        health.check_runs(f"agent {row['ghost']}", row["failures"], _explain(row), row["job_id"])
+        for row in failed
+    ]
+    for state in (State.STUCK, State.HELD):
+        statement = "\n".join((listing.SQL["matching"], SQL["stuck"]))
+        rows = await database.fetch(statement, *listing.list_values(Query(wall_ms(), state)))
+        found += map(_describe_stuck, rows)
+    found += [await asyncio.to_thread(health.check_disk, path) for path in settings.watched_disks]
+    return [finding for finding in found if finding]
+
+
+async def check_reported(database: Connection, without: Collection[str] = ()) -> list[Finding]:
+    return [
+        warning(row["subject"], f"{row['reporter']}_fault", row["text"], row["hint"])
+        for row in await database.fetch(SQL["reported"])
+        if row["reporter"] not in without
+    ]
+
+
+async def check_unresolved(database: Connection) -> list[Finding]:
+    """`status` and `doctor` give the total of these."""
+    found = []
+    for row in await database.fetch(SQL["unresolved"]):
+        text = f"{_count(row['requests'])} no known or delivered outcome: {_explain(row)}"
+        hint = f"check with corral trace {row['job_id']}, then: corral dismiss {row['job_id']}"
+        found.append(warning(f"agent {row['ghost']}", "jobs_unresolved", text, hint))
+    return found
+
+
+def check_budgets(accounts: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    for account in accounts:
+        if measures := ", ".join(account["exhausted"]):
+            text = f"the {account['scope']} budget of {account['name']} is used up: {measures}"
+            hint = f"raise it, or wait until {account['resets_at']}; see a2a-bridge budgets"
+            yield warning("budgets", "budget_exhausted", text, hint)
+
+
+def describe_loss(hook: str, result: str) -> Finding:
+    text = f"an authenticated request was refused: {result}"
+    hint = "see a2a-bridge doctor, then redeliver it, unless the sender has retried"
+    return warning(f"webhook {hook}", "webhook_refused", text, hint)
+
+
+def _explain(job: Mapping[str, Any]) -> str:
+    reason, cause = job["reason"], job.get("cause")
+    if reason == Reason.RUN_FAILED:
+        return str(cause)
+    text = _CAUSES.get(reason, reason)
+    return f"{text} ({cause})" if cause else text
+
+
+def _describe_stuck(row: Mapping[str, Any]) -> Finding:
+    check, trace = f"agent {row['agent']}", f"corral trace {row['id']}"
+    if row["state"] == State.HELD:
+        text = f"{_count(row['requests'])} been interrupted and held for you"
+        return warning(check, "requests_held", text, f"release or abandon the turn; see {trace}")
+    code = row["reason"]
+    cause = _OBSTACLES.get(code, f"the error {code}")
+    if code.endswith(("_401", "_403", "_token")) or code.startswith(("a2a_oauth", "a2a_token")):
+        cause = f"the bridge's token is refused or unusable ({code})"
+    text = f"{_count(row['requests'])} got stuck: {cause}"
+    return warning(check, STUCK, text, f"run corral doctor, then {trace}")
+
+
+def _count(requests: int) -> str:
+    return "1 request has" if requests == 1 else f"{requests} requests have"
+
+
+async def _check_operator_room(database: Connection, operator: str) -> Finding:
+    row = await database.fetchrow(SQL["operator_room"], operator)
+    if row is None or not row["problem"]:
+        return ok("alerts", f"they go to {operator}" + (f" in {row['room_id']}" if row else ""))
+    hint = _ROOM_HINTS.get(row["problem"], "check the setting `operator` and the homeserver")
+    text = f"{operator} would not be notified of a fault ({row['problem']})"
+    return warning("alerts", "operator_unreachable", text, hint)

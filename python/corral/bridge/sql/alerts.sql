@@ -1,0 +1,37 @@
+-- Alerts for the operator. Each message is a room notice, which has no room until one is found.
+
+-- name: lock
+-- Also returns the time, and when the latest message was queued.
+SELECT statement_timestamp() AS now,
+       (SELECT max(created_at) FROM bridge_room_notices WHERE kind = 'alert') AS sent_at
+  FROM pg_advisory_xact_lock(1129272898, 48);
+
+-- name: read
+SELECT * FROM bridge_alerts ORDER BY first_at, subject, code;
+
+-- name: clear
+DELETE FROM bridge_alerts;
+
+-- name: store
+INSERT INTO bridge_alerts (subject, code, text, hint, first_at, last_at, state, relapses)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8);
+
+-- name: add_message
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, body, notify)
+VALUES ($1, 'alert', '', '', $2, true);
+
+-- name: backlog
+SELECT count(*) FILTER (WHERE room_id = '') AS unaddressed,
+       coalesce(extract(epoch FROM statement_timestamp() - min(created_at)), 0)::float8 AS oldest_s
+  FROM bridge_room_notices WHERE done_at IS NULL AND kind = 'alert';
+
+-- name: address
+-- $1 ghost, $2 room, $3 the user to mention
+UPDATE bridge_room_notices SET ghost = $1, room_id = $2, sender = $3
+ WHERE done_at IS NULL AND kind = 'alert' AND room_id = '';
+
+-- name: store_room
+INSERT INTO bridge_operator_rooms AS r VALUES ($1, $2, $3, $4, statement_timestamp())
+ON CONFLICT (operator) DO UPDATE
+   SET ghost = coalesce($2, r.ghost), room_id = coalesce($3, r.room_id), problem = $4,
+       checked_at = excluded.checked_at;

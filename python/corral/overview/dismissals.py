@@ -1,0 +1,51 @@
+"""Remove requests from "needs attention".
+
+The bridge records that for an ambiguous or dead job. Any other request goes into a file, with its
+state: it needs attention again if that changes.
+"""
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from corral.core.errors import StorageError
+
+NAME: Final = "dismissed.json"
+KEPT_MAX: Final = 500  # per service; a query carries them all
+
+Dismissed = dict[str, list[str]]  # "ID STATE", by service
+
+
+def locate_file(directories: Sequence[Path], variables: Mapping[str, str]) -> Path:
+    """Beside a `corral up`, or else in the state directory of the host or the user."""
+    if directories:
+        return directories[0] / NAME
+    if os.geteuid() == 0 and "XDG_STATE_HOME" not in variables:
+        return Path("/var/lib/corral") / NAME
+    return Path(variables.get("XDG_STATE_HOME") or Path.home() / ".local/state", "corral", NAME)
+
+
+def read_dismissed(file: Path | None) -> Dismissed:
+    """A missing or damaged file hides nothing."""
+    try:
+        stored = json.loads(file.read_bytes()) if file else {}
+        return {service: [str(key) for key in keys] for service, keys in stored.items()}
+    except (OSError, ValueError, AttributeError, TypeError):
+        return {}
+
+
+def add_dismissed(file: Path, messages: Sequence[Mapping[str, Any]]) -> None:
+    """`messages` are rows of `corral messages`. Raises `StorageError`."""
+    dismissed = read_dismissed(file)
+    for message in messages:
+        keys = [*dismissed.get(message["service"], ()), f"{message['id']} {message['state']}"]
+        dismissed[message["service"]] = keys[-KEPT_MAX:]
+    temporary = file.with_suffix(f".{os.getpid()}")
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        temporary.write_text(json.dumps(dismissed), encoding="utf-8")
+        temporary.replace(file)
+    except OSError as error:
+        raise StorageError(f"cannot write {file}: {error.strerror}") from error

@@ -1,0 +1,85 @@
+"""What `corral` changes through the bridge: dismissed requests, and faults for the operator."""
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from corral import programs
+from corral.core.clock import wall_ms
+from corral.core.errors import UnavailableError, UsageError
+from corral.core.listing import Query
+from corral.overview import dismissals, public, units
+from corral.overview.filters import parse_filters
+from corral.overview.lines import Line
+from corral.overview.messages import Messages
+from corral.overview.readers import Readers
+from corral.overview.tracing import BRIDGE
+from corral.programs import Answer, Question
+
+NOTE: Final = "dismissed"
+
+
+async def dismiss_requests(readers: Readers, file: Path, ids: Sequence[str]) -> list[str]:
+    """Dismiss these requests, or all without `ids`, and return their ids.
+
+    Raises `UsageError` if one does not need attention; nothing is dismissed then.
+    """
+    listed = await _list_attention(Messages(readers, file))
+    chosen = [_find_request(listed, any_id) for any_id in ids] if ids else listed
+    for message in chosen:
+        if message["service"] == BRIDGE and not message["open"]:
+            words = "resolve", message["id"], "--note", NOTE
+            answer = await _ask_bridge(words, readers.variables)
+            if answer.data is None and answer.code != "invalid_state":  # not ambiguous or dead
+                raise UnavailableError(answer.trouble)
+    await asyncio.to_thread(dismissals.add_dismissed, file, chosen)
+    return [message["id"] for message in chosen]
+
+
+async def _list_attention(messages: Messages) -> list[dict[str, Any]]:
+    listed, query = [], Query(wall_ms(), attention=True)
+    while True:
+        page = await messages.list_page(query)
+        if not page["read"]:
+            raise UnavailableError("no service could list its requests", hint="corral status")
+        listed += page["messages"]
+        if page["cursor"] is None:
+            return listed
+        following = parse_filters({"attention": "1", "cursor": page["cursor"]}, query.now_ms)
+        query = replace(query, before=following.before)
+
+
+def _find_request(listed: Sequence[dict[str, Any]], any_id: str) -> dict[str, Any]:
+    for message in listed:
+        if any_id in (message["id"], message["event_id"], message["task_id"]):
+            return message
+    hint = "corral messages --attention lists the ids"
+    raise UsageError(f"no request that needs attention has the id {any_id}", hint=hint)
+
+
+def find_host_faults(variables: Mapping[str, str], within_s: float) -> list[Line]:
+    """Return the lasting faults among the doctor's checks of a NixOS host. Blocks."""
+    failed = [
+        one for one in units.check_units(variables, within_s) if one.text.startswith("failed")
+    ]
+    sites = public.check_public(variables, within_s)
+    return failed + [
+        one for one in sites if one.what.startswith("certificate") and one.level != "ok"
+    ]
+
+
+def report_faults(reporter: str, lines: Iterable[Line], variables: Mapping[str, str]) -> str:
+    """Replace a reporter's faults in the bridge, if there is one. Return the error, or ""."""
+    if not any(program.name == BRIDGE for program in programs.find_configured(variables)):
+        return ""
+    words = ["report", reporter]
+    for line in lines:
+        words += "--fault", line.what, line.text, line.hint or "run corral doctor"
+    return asyncio.run(_ask_bridge(words, variables)).trouble
+
+
+async def _ask_bridge(words: Sequence[str], variables: Mapping[str, str]) -> Answer:
+    (bridge,) = (program for program in programs.PROGRAMS if program.name == BRIDGE)
+    return (await programs.query(bridge, [Question(words[0], tuple(words))], variables))[0]
