@@ -19,6 +19,7 @@ from corral.overview.tracing import BRIDGE
 from corral.programs import Answer, Question
 
 NOTE: Final = "dismissed"
+DELIVERED_FAILURES: Final = ("run_failed", "task_failed")  # the bridge has nothing to resolve
 
 
 async def dismiss_requests(readers: Readers, file: Path, ids: Sequence[str]) -> list[str]:
@@ -29,7 +30,8 @@ async def dismiss_requests(readers: Readers, file: Path, ids: Sequence[str]) -> 
     listed = await _list_attention(Messages(readers, file))
     chosen = [_find_request(listed, any_id) for any_id in ids] if ids else listed
     for message in chosen:
-        if message["service"] == BRIDGE and not message["open"]:
+        has_ended = not message["open"] and message["reason"] not in DELIVERED_FAILURES
+        if message["service"] == BRIDGE and has_ended:
             words = "resolve", message["id"], "--note", NOTE
             answer = await _ask_bridge(words, readers.variables)
             if answer.data is None and answer.code != "invalid_state":  # not ambiguous or dead

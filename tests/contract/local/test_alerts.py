@@ -36,7 +36,7 @@ def shell():
     command = json.dumps(["sh", "-c", AGENT, str(shell.folder / "running")])
     (shell.folder / "corral.toml").write_text(CONFIG.format(command=command))
     try:
-        with shell.up():
+        with shell.up("--config", "corral.toml"):
             yield shell
     finally:
         shutil.rmtree(shell.folder, ignore_errors=True)
