@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from mautrix.api import Path
 
-from corral.bridge.doctor import faults
+from corral.bridge import faults
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import MatrixRooms

@@ -12,19 +12,17 @@ from typing import Final
 
 import aiohttp
 
-from corral.bridge import periodic
+from corral.bridge import faults, periodic
 from corral.bridge.alerts import rules
 from corral.bridge.alerts.operator_room import SQL, OperatorRoom, Route
 from corral.bridge.connection import Connection
-from corral.bridge.doctor import faults
-from corral.bridge.doctor.checks import HomeserverFacts, check_homeserver
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ports import AuthFailed, Unreachable
 from corral.bridge.settings import BridgeSettings
 from corral.core import logs
 from corral.core.crashpoints import crashpoint, register
-from corral.core.findings import Finding
+from corral.core.findings import Finding, fault
 from corral.core.ids import new_uuid
 
 WRITTEN: Final = register("alerts.message.written", "an alert is written, but not committed")
@@ -112,8 +110,8 @@ class AlertWatch:
         )
         self._outage = None
         if isinstance(route, Unreachable | AuthFailed):
-            facts, url = HomeserverFacts(reachable=route.code), self.settings.homeserver_url
-            self._outage = next(check_homeserver(facts, url=url, sender=""))
+            text = f"the bridge cannot use it ({route.code})"
+            self._outage = fault("homeserver", "homeserver_unreachable", text, "run corral doctor")
             return self.settings.alert_after_s / CHECKS_PER_DELAY
         if not isinstance(route, Route):
             if is_waiting:

@@ -23,8 +23,8 @@ from corral.bridge.doctor.checks import (
     check_sharing,
 )
 from corral.bridge.doctor.collect_ledger import SQL, read_facts
-from corral.bridge.doctor.faults import check_health
 from corral.bridge.doctor.unattended import check_unattended
+from corral.bridge.faults import check_health
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import (
     Target,

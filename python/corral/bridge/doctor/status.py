@@ -8,7 +8,7 @@ from corral.bridge.a2a.address import WELL_KNOWN_PATHS, Address
 from corral.bridge.account.doctor import check_accounts
 from corral.bridge.doctor.checks import HomeserverFacts, LedgerFacts, check_homeserver, check_ledger
 from corral.bridge.doctor.collect_ledger import read_facts
-from corral.bridge.doctor.faults import check_health
+from corral.bridge.faults import check_health
 from corral.bridge.ledger.database import Target, check, connection, faults_named
 from corral.bridge.settings import BridgeSettings
 from corral.core import probe

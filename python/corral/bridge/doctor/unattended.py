@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.bridge import service
-from corral.bridge.doctor.faults import check_budgets
+from corral.bridge.faults import check_budgets
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Target, connection, faults_named
 from corral.bridge.matrix.addresses import resolve_room

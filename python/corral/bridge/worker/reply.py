@@ -14,6 +14,7 @@ from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.readers import check_asker
 from corral.bridge.worker.send_event import (
+    REFUSED_UPLOAD,
     Undeliverable,
     event_txn_id,
     post_message,
@@ -80,6 +81,7 @@ async def _post_result(run: JobRun) -> None:
     first, *rest = _render_result(run, edit=reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE})
     await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts)))
     done, total = len(run.job.part_event_ids), len(rest) + len(artifacts)
+    refusal = None
     for slot in range(done, total):
         if slot < len(rest):
             txn_id, content = event_txn_id(run, Stage.PART, slot), rest[slot]
@@ -88,11 +90,14 @@ async def _post_result(run: JobRun) -> None:
             content = await prepare_artifact(
                 run, reply_place(run), artifacts[slot - len(rest)], txn_id
             )
+            refusal = content.get(REFUSED_UPLOAD, refusal)
         event_id = await post_message(run, txn_id, _mark_continued(content, total - slot - 1))
         crashpoint(crashpoints.PART_SENT)
         await run.lease.record_part_event(event_id, slot)
         crashpoint(crashpoints.PART)
-    if is_success and reader in {Reader.NO_DEVICE, Reader.NO_ENCRYPTION}:
+    if refusal:
+        await run.lease.replace_result(Reason.REPLY_UNDELIVERABLE, refusal)
+    elif is_success and reader in {Reader.NO_DEVICE, Reader.NO_ENCRYPTION}:
         await run.lease.replace_result(Reason.REPLY_UNREADABLE, "asker_has_no_device")
 
 

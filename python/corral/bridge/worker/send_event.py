@@ -19,7 +19,8 @@ from corral.core import logs
 
 FAULT: Final = "fault_"
 ROOM_UPGRADED: Final = "room_upgraded"
-UPLOAD_REFUSED: Final = (
+REFUSED_UPLOAD: Final = "corral.refused_upload"  # marks the notice, with the homeserver's code
+FILE_MISSING: Final = (
     "The file `{name}` is missing: the homeserver refused its upload (`{code}`). "
     "Ask the operator to check the size limit and the media quota."
 )
@@ -272,8 +273,9 @@ async def prepare_artifact(
         _log.warning("upload refused", job_id=job.job_id, code=uploaded)
         where = dataclasses.replace(where, notify=job.sender or None)
         name = " ".join((artifact.name or artifact.artifact_id).replace("`", "'").split())
-        text = UPLOAD_REFUSED.format(name=name[: messages.NAME_MAX_CHARS], code=uploaded.upper())
-        return run.contents.answer(where, text, failed=False, our_id=txn_id)[0]
+        text = FILE_MISSING.format(name=name[: messages.NAME_MAX_CHARS], code=uploaded.upper())
+        notice = run.contents.answer(where, text, failed=False, our_id=txn_id)[0]
+        return {**notice, REFUSED_UPLOAD: uploaded}
     content = run.contents.artifact(where, artifact, uploaded.uri, our_id=txn_id)
     if uploaded.file is None:
         return content

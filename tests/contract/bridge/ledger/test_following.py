@@ -16,6 +16,7 @@ from corral.bridge.ports import (
 )
 from corral.bridge.worker.context import AgentPolicy
 from corral.bridge.worker.questions import STILL_WAITING
+from corral.bridge.worker.reply import RETRY_OFFER
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, mention
@@ -142,7 +143,7 @@ async def test_an_answer_cannot_approve_a_question_that_was_not_shown(bridge):
 
 
 @pytest.mark.parametrize(("state", "said"), [
-    (TaskState.WORKING, "color"), (TaskState.FAILED, "NOTICE task_failed"),
+    (TaskState.WORKING, "color"), (TaskState.FAILED, f"FAILED {RETRY_OFFER}"),
 ])  # fmt: skip
 async def test_a_task_is_followed_while_its_question_is_open(bridge, state, said):
     await bridge.receive(mention("a", text="ask color"))

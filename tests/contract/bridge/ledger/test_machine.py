@@ -20,6 +20,7 @@ from corral.bridge.ports import (
     Unreachable,
 )
 from corral.bridge.worker.context import AgentPolicy, AuthBackoff
+from corral.bridge.worker.reply import RETRY_OFFER
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
@@ -38,7 +39,7 @@ async def test_a_mention_is_answered(target: Target) -> None:
 
 @pytest.mark.parametrize(("text", "end", "said"), [
     ("task 0.2 done", ("delivered", "answered"), "done"),
-    ("fail", ("delivered", "task_failed"), "NOTICE task_failed"),
+    ("fail", ("delivered", "task_failed"), f"FAILED {RETRY_OFFER}"),
     ("reject", ("denied", "task_rejected"), "NOTICE task_rejected"),
     ("auth", ("denied", "auth_required"), "NOTICE auth_required"),
     ("refuse", ("denied", "agent_refused"), "NOTICE agent_refused"),

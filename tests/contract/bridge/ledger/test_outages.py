@@ -140,7 +140,9 @@ async def test_an_oversized_file_gets_a_notice_after_the_text(
     monkeypatch.setattr(bridge.world.rooms, "upload", upload)
     await bridge.receive(mention("a", text="artifacts 1 see below"))
     assert await bridge.quiet() == [("dead", "reply_undeliverable")]
-    assert bridge.world.rooms.said() == ["see below", "NOTICE reply_undeliverable"]
+    text, notice = bridge.world.rooms.said()
+    assert text == "see below"
+    assert "the homeserver refused its upload" in notice
 
 
 async def test_a_possibly_sent_question_is_searched_for_after_half_a_day(

@@ -12,6 +12,7 @@ from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.ledger.database import Target
 from corral.bridge.ports import Card, CardResult, Refused, SendResult, Submission, Unreachable
 from corral.bridge.worker.context import AgentPolicy
+from corral.bridge.worker.reply import RETRY_OFFER
 from corral.gateway.domain import Limits, Send, State
 from corral.gateway.store import Caller
 from corral.local.servers.wait import until_async
@@ -53,7 +54,7 @@ def sdk(request: pytest.FixtureRequest) -> Iterator[Peer]:
     [
         ("say grüße", ("delivered", "answered"), ["grüße"]),
         ("message hello", ("delivered", "answered"), ["hello"]),
-        ("fail because", ("delivered", "task_failed"), ["FAILED because"]),
+        ("fail because", ("delivered", "task_failed"), [f"FAILED because\n\n{RETRY_OFFER}"]),
         ("reject no", ("denied", "task_rejected"), ["The agent declined this request.\n\nno"]),
         ("login please", ("denied", "auth_required"), ["NOTICE auth_required"]),
     ],
