@@ -132,7 +132,8 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
         local,
         default_agent,
         demo=tables.get("demo", False) or not names or (has_accounts and ECHO in declared),
-        bridge={"watched_disks": [str(directory)]} | _read_bridge_settings(tables, folder, default_agent),
+        bridge={"watched_disks": [str(directory)]}
+        | _read_bridge_settings(tables, folder, default_agent),
         gateway=tables.get("gateway", {}),
         synapse=tables.get("synapse", {}),
         synapse_database=tables.get("synapse_database"),
