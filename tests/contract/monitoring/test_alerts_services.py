@@ -244,5 +244,6 @@ def test_the_commands_of_a_page_exist(page: str) -> None:
         program: [words[1:] for words, _ in leaves((program,), group)]
         for program, group in (("a2a-bridge", bridge_cli), ("corral-gateway", gateway_cli))
     }
+    known["a2a-bridge"].append(("webhooks",))  # a group that also runs alone
     for program, words in used:
         assert any(words[: len(one)] == one for one in known[program]), (program, words)
