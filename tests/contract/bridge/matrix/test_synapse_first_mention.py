@@ -84,7 +84,7 @@ def run_say(work: Path, arguments: str) -> list[str]:
         timeout=TIMEOUT_S,
         check=False,
     )
-    assert done.returncode == 0, done.stderr + done.stdout
+    assert done.returncode == (1 if arguments.startswith('"fail') else 0), done.stderr + done.stdout
     return done.stdout.splitlines()
 
 
