@@ -15,6 +15,7 @@ let
     inherit lib pkgs;
     name = user;
     owner = user;
+    order = lib.mkBefore; # the operator's commands may use the database
   };
 
   # Priority 75 overrides nixpkgs, and mkForce overrides this.

@@ -4,6 +4,7 @@
   pkgs,
   name,
   owner,
+  order, # mkBefore or mkAfter: relative to the operator's own postStart
 }:
 let
   create = pkgs.writeShellScript "corral-create-database" ''
@@ -18,5 +19,5 @@ in
     ensureUsers = [ { name = owner; } ];
   };
   # Every application of the cluster requires this unit, so "-" keeps a failure from failing it.
-  systemd.services.postgresql-setup.serviceConfig.ExecStartPost = lib.mkAfter [ "-${create}" ];
+  systemd.services.postgresql-setup.serviceConfig.ExecStartPost = order [ "-${create}" ];
 }

@@ -19,6 +19,7 @@ let
     inherit lib pkgs;
     name = args.database;
     owner = args.user;
+    order = lib.mkAfter; # the operator's commands may create the database
   };
 
   homeserver = {

@@ -39,7 +39,9 @@ in
         startLimitIntervalSec = 0;
         serviceConfig = {
           # A power cut can leave zero bytes at the end of the append-only file.
-          ExecStartPre = [ "-${lib.getExe' cfg.package "cowboy"} strip-aof-zeros ${data}/appendonlydir" ];
+          ExecStartPre = [
+            "-${lib.getExe' cfg.package "cowboy"} strip-aof-zeros ${data}/appendonlydir"
+          ];
           Restart = "always";
           RestartSec = "1s";
           # The server is ready when it has read its append-only file, however long that takes.
