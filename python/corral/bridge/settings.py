@@ -88,7 +88,9 @@ class AgentSettings(BaseModel):
     )
     token_file: Path | None = Field(default=None, description="File with the agent's bearer token.")
     allowed_senders: tuple[str, ...] = Field(
-        default=(), description="Users who may use this agent. Empty: no further restriction."
+        default=(),
+        description="Users who may use this agent. Empty: no further restriction. Each user of a "
+        "coding agent can have it read the others' conversations.",
     )
     reconcile: bool = Field(
         default=False, description="After a lost call, look for the task in the agent's list."
