@@ -83,6 +83,7 @@ class Job:
     held: bool = False  # its turn was held for an operator
     retryable: bool | None = None  # whether `!retry` applies; None: its reason decides
     excerpt: str | None = None  # of a schedule's text
+    context_key: str | None = None  # None: the room's conversation
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

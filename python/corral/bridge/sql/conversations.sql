@@ -140,9 +140,6 @@ UPDATE bridge_delegations SET context_key = $3
 -- name: retire_context
 UPDATE bridge_contexts SET room_id = $3 WHERE room_id = $1 AND ghost = $2;
 
--- name: context_key
-SELECT context_key FROM bridge_delegations WHERE job_id = $1;
-
 -- name: open_contexts
 -- The keys of ghost $2's conversations in room $1 that a new message would continue. $3: jobs to
 -- leave out.

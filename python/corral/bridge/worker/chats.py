@@ -5,8 +5,7 @@ import contextlib
 from typing import Final
 
 from corral.bridge.context_keys import ContextKey
-from corral.bridge.ledger.conversations import SQL
-from corral.bridge.ledger.lease import LeasedJob
+from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.directory import Room
 from corral.bridge.worker.homeserver import Homeserver
 from corral.core.chats import Chat
@@ -16,11 +15,9 @@ LOOKUP_TIMEOUT_S: Final = 3.0
 ADMIN_POWER_LEVEL: Final = 100  # what clients call "Admin"
 
 
-async def describe_chat(lease: LeasedJob, homeserver: Homeserver) -> Chat:
+async def describe_chat(job: Job, homeserver: Homeserver) -> Chat:
     """If the homeserver does not say, the room is a group and the sender is no admin."""
-    job = lease.job
-    stored = await lease.read_with(lambda db: db.fetchval(SQL["context_key"], job.job_id))
-    key = ContextKey.parse(stored or job.room_id)
+    key = ContextKey.parse(job.context_key or job.room_id)
     if key.branch == job.job_id and not job.task_id:  # an isolated run shares nothing with its room
         return Chat()
     place = hex_id("corral.bridge.place/1", job.ghost, str(key._replace(branch="")))

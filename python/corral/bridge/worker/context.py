@@ -172,10 +172,10 @@ class JobRun:
         )
         crashpoint(crashpoints.RESULT)
 
-    async def load_schedule_context(self, card: ports.Card) -> None:
+    async def load_metadata(self, card: ports.Card) -> None:
         """Read the asker's time zone, schedules and chat, if the agent's card asks for them."""
         if card.chat:
-            self.chat = await describe_chat(self.lease, self.homeserver)
+            self.chat = await describe_chat(self.job, self.homeserver)
         if card.schedule_context:
             read = functools.partial(read_context, self.job, await self._read_schedule_limits())
             self.schedule_context = await self.lease.read_with(read)

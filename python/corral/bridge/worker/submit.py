@@ -68,7 +68,7 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     if card is None:
         return
     await merge.merge_waiting(run)
-    await run.load_schedule_context(card)
+    await run.load_metadata(card)
     known = await run.lease.read_context_id()
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None
@@ -285,7 +285,7 @@ async def _resend_message(run: JobRun) -> bool:
         if isinstance(card, ports.Card):
             if not await _is_within_retention(run, card):
                 return False
-            await run.load_schedule_context(card)
+            await run.load_metadata(card)
             response = await _send_message(run)
             if isinstance(
                 response, ports.Refused
