@@ -1,12 +1,13 @@
 """`./corral bench end-to-end`: time from a mention to its reply, through every service.
 
-    python -m tests.bench.end_to_end [--mentions N] [--quick] [--check] [--json]
+    python -m tests.bench.end_to_end [--mentions N] [--account] [--quick] [--check] [--json]
 
 Synapse (SQLite), PostgreSQL, the bridge, the gateway, Redis and cowboy run locally with the `echo`
 agent. Mentions are first sent one at a time, with pauses that expose polling delays, alternating
 with a bare echo bot. Memory is read next, and then mentions are sent all at once in six rooms. The
 client, the homeserver and Redis share one clock. Exit status: 0; 1 if `--check` finds a result past
-its limit; 69 if something could not be run.
+its limit; 69 if something could not be run. With `--account`, the agent and the bare bot are
+ordinary accounts that sync, instead of appservices.
 """
 
 import argparse
@@ -25,10 +26,10 @@ from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
 from corral.local.checker.ledger import copy_ledger
-from corral.local.servers import wait
+from corral.local.servers import synapse, wait
 from corral.local.servers.matrix_client import Event, Person, replies_to
 from corral.local.servers.ports import free_port
-from corral.local.stack.bridge import SYNAPSE, BridgeStack, ghost_of
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SERVER_NAME, SYNAPSE, BridgeStack, ghost_of
 from corral.local.stack.bridge import Options as BridgeOptions
 from corral.local.stack.cowboy import Deployment, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
@@ -52,6 +53,7 @@ BOUNDS: Bounds = {
     "reply time, of a bare bot": (("of_bare_bot",), 1.1, 1.8, False),
     "memory of the chain, MiB": (("pss_mib", "total"), 150.0, 250.0, False),
 }
+ACCOUNT_BOUNDS: Bounds = BOUNDS | {"reply time, of a bare bot": (("of_bare_bot",), 1.3, 1.8, False)}
 SETTINGS = {"concurrency": 16, "loop_turns_max": 0, "catch_up_interval_s": 15}
 ENTRIES = "SELECT entry, outbox_id FROM turns ORDER BY entry"
 
@@ -83,25 +85,46 @@ class Way:
         return int(next(found)["origin_server_ts"])
 
 
+class AccountStack(BridgeStack):
+    """A Synapse without appservices."""
+
+    def _synapse_options(self) -> synapse.Options:
+        return synapse.Options(SERVER_NAME, self.facts["synapse_port"])
+
+
+def _build_stack(base: Path, agents: dict[str, Any], bot_port: int) -> BridgeStack:
+    if bot_port:
+        return Stack(BridgeOptions(base / "rooms", agents=agents, settings=SETTINGS), bot_port)
+    password = base / "password"
+    agents[AGENT] |= {"account": ghost_of(AGENT), "account_password_file": str(password)}
+    settings = SETTINGS | {"allowed_senders": [ghost_of("*")]}
+    stack = AccountStack(BridgeOptions(base / "rooms", agents=agents, settings=settings))
+    password.write_text(stack.facts["password"])
+    return stack
+
+
 @asynccontextmanager
-async def everything() -> AsyncIterator[Way]:
+async def everything(*, account: bool = False) -> AsyncIterator[Way]:
     """Started in a private directory, and removed at the end."""
     base = passable_base("corral-way-")
     try:
         async with AsyncExitStack() as stack:
             deployment = await stack.enter_async_context(Deployment(Options(edit=_echo)))
             front = Front(deployment, base, {AGENT: "Says it again."})
-            options = BridgeOptions(base / "rooms", agents=front.agent_entries(), settings=SETTINGS)
-            bot_port = free_port()
-            bridge = await stack.enter_async_context(Stack(options, bot_port))
+            bot_port = 0 if account else free_port()
+            bridge = _build_stack(base, front.agent_entries(), bot_port)
+            await stack.enter_async_context(bridge)
             argv = [sys.executable, "-P", "-m", echo_bot.__name__, str(bot_port)]
             bot = Process([*argv, bridge.homeserver.url], base_environment(), base / "bot.log")
-            bot.start()
-            stack.callback(bot.kill)
             bridge.supervisor.add(front.service())
             await deployment.start()
             await bridge.supervisor.start(GATEWAY)
-            await bridge.start()
+            await bridge.start(POSTGRES, SYNAPSE)
+            bot.start()
+            stack.callback(bot.kill)
+            if account:
+                await bridge.person(AGENT)
+            await bridge.start(BRIDGE)
             person = await stack.enter_async_context(await bridge.person())
             rooms = []
             for number, user in enumerate([*[ghost_of(AGENT)] * ROOMS, echo_bot.USER]):
@@ -203,7 +226,7 @@ async def together(way: Way, count: int) -> dict[str, float]:
 
 
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
-    async with everything() as way:
+    async with everything(account=options.account) as way:
         print("bench: one mention at a time …", file=sys.stderr, flush=True)
         took = await alone(way, options.mentions)
         figures: dict[str, Any] = {"alone_ms": took, "pss_mib": read_memory(way)}
@@ -229,6 +252,7 @@ def show(figures: Mapping[str, Any]) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="./corral bench end-to-end", allow_abbrev=False)
     parser.add_argument("--mentions", type=int, default=100, help="one at a time")
+    parser.add_argument("--account", action="store_true", help="use ordinary Matrix accounts")
     parser.add_argument("--quick", action="store_true", help="one at a time alone")
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
@@ -240,7 +264,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except CorralError as error:
         print(f"bench: {error}", file=sys.stderr)
         return error.exit_code
-    figures["bounds"] = judged(figures, BOUNDS)
+    figures["bounds"] = judged(figures, ACCOUNT_BOUNDS if options.account else BOUNDS)
     return finish(options, figures, show)
 
 

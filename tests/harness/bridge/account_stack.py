@@ -56,6 +56,16 @@ class AccountStack(EncryptedStack):
         config["agents"]["echo"] = {key: value for key, value in entry.items() if value is not None}
         self.config_file.write_text(json.dumps(config))
 
+    def use_token(self, token):
+        (self.base / "token").write_text(token)
+        self.configure({"account_password_file": None, "account_token_file": f"{self.base}/token"})
+
+    async def restart_homeserver(self, **changes):
+        await self.supervisor.stop(SYNAPSE)
+        file = self.homeserver.config_file
+        file.write_text(json.dumps(json.loads(file.read_text()) | changes))
+        await self.start(SYNAPSE)
+
     async def accept_chat(self, person):
         """Join the direct chat that the agent has opened."""
         (room,) = await person.until(lambda: list(person.client.invited_rooms), "an invitation")

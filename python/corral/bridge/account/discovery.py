@@ -11,29 +11,41 @@ from corral.core.errors import UnavailableError
 
 TIMEOUT_S: Final = 20.0
 RESPONSE_MAX_BYTES: Final = 65_536
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+_FAILURES: Final = (aiohttp.ClientError, TimeoutError, ValueError)
 _HINT: Final = "check the account's user id, or set homeserver_url (--homeserver)"
 
 
 async def discover_homeserver(server_name: str) -> str:
-    """Return the base URL. It is always HTTPS, because a password will be sent to it."""
-    timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
+    """Return the base URL. A password goes there, so only this machine may do without HTTPS."""
+    problem = f"found no Matrix homeserver for {server_name}"
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S)) as http:
+        for origin in _list_origins(server_name):
+            try:
+                if url := await _ask_origin(http, origin):
+                    return url
+            except _FAILURES as error:
+                problem = f"could not reach {server_name} ({type(error).__name__})"
+    raise UnavailableError(problem, hint=_HINT)
+
+
+def _list_origins(server_name: str) -> list[URL]:
+    """The specification asks the host without its port. Apps ask the name as it is written."""
     try:
-        async with aiohttp.ClientSession(timeout=timeout) as http:
-            own = URL(f"https://{server_name}")
-            # The specification asks the host without its port, which only federation uses.
-            named = await _fetch_json(http, own.with_port(None) / ".well-known/matrix/client")
-            base_url = as_text(as_dict(named, "m.homeserver").get("base_url")) or str(own)
-            url = URL(base_url.rstrip("/"))
-            if url.scheme != "https":
-                raise UnavailableError(
-                    f"{server_name} names a homeserver without HTTPS", hint=_HINT
-                )
-            if "versions" in as_dict(await _fetch_json(http, url / "_matrix/client/versions")):
-                return str(url)
-    except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-        problem = f"could not reach {server_name} ({type(error).__name__})"
-        raise UnavailableError(problem, hint=_HINT) from error
-    raise UnavailableError(f"found no Matrix homeserver for {server_name}", hint=_HINT)
+        written = URL(f"https://{server_name}")
+    except ValueError:
+        return []
+    other = written.with_scheme("http") if written.host in _LOOPBACK else written.with_port(None)
+    return list(dict.fromkeys([written, other]))
+
+
+async def _ask_origin(http: aiohttp.ClientSession, origin: URL) -> str | None:
+    named = await _fetch_json(http, origin / ".well-known/matrix/client")
+    url = URL((as_text(as_dict(named, "m.homeserver").get("base_url")) or str(origin)).rstrip("/"))
+    if url.scheme != "https" and not (origin.host in _LOOPBACK and url.host in _LOOPBACK):
+        raise UnavailableError(f"{origin.host} names a homeserver without HTTPS", hint=_HINT)
+    versions = await _fetch_json(http, url / "_matrix/client/versions")
+    return str(url) if "versions" in as_dict(versions) else None
 
 
 async def _fetch_json(http: aiohttp.ClientSession, url: URL) -> object:
@@ -41,8 +53,8 @@ async def _fetch_json(http: aiohttp.ClientSession, url: URL) -> object:
     async with http.get(url) as response:
         if response.status >= 500:
             response.raise_for_status()
-        if any(step.url.scheme != "https" for step in (*response.history, response)):
-            raise ValueError("redirected to a URL without HTTPS")
+        if any(step.url.scheme != url.scheme for step in (*response.history, response)):
+            raise ValueError("redirected to another scheme")
         body = b""
         while len(body) < RESPONSE_MAX_BYTES and (part := await response.content.readany()):
             body += part

@@ -6,7 +6,7 @@ from corral.local.stack.bridge import BRIDGE
 from tests.contract.bridge.conversation.test_notifications import notified
 from tests.harness.bridge.account_stack import ALICE, BOB, account_stack
 from tests.harness.bridge.encrypted_stack import GHOST
-from tests.harness.bridge.nio_person import ok
+from tests.harness.bridge.nio_person import ok, shown
 
 
 async def test_it_opens_an_encrypted_chat_and_restarts_without_a_login():
@@ -67,3 +67,39 @@ async def test_an_alert_notifies_the_operator_in_their_chat():
         ended = await alice.sees(room, GHOST, "Resolved: backup")
         assert await notified(alice) == [begun["event_id"], ended["event_id"]]
         assert list(alice.client.invited_rooms) == []
+
+
+async def test_answers_go_before_progress_and_all_arrive():
+    settings = {"placeholder_after_s": 0, "plain_direct_chats": False, "welcome": False}
+    async with account_stack(**settings) as stack, stack.sender(ALICE) as alice:
+        await stack.start(BRIDGE)
+        room = await stack.accept_chat(alice)
+        await alice.say(room, "slow 6 the first answer")
+        await alice.sees(room, GHOST, "% done")
+        texts = [f"answer {number}." for number in range(11)]
+        for text in texts:
+            await alice.say(room, f"slow 0.3 {text}")
+        await alice.sees(room, GHOST, texts[-1])
+        await stack.idle()
+        bodies = [shown(one)["body"] for one in alice.messages(room, GHOST)]
+        assert [body for body in bodies if body in texts] == texts
+        assert bodies[-6:] == texts[-6:]  # with no placeholder or progress between them
+
+
+async def test_a_kick_is_noticed_and_a_new_invitation_accepted():
+    async with account_stack(welcome=False) as stack, stack.sender(ALICE) as alice:
+        await stack.start(BRIDGE)
+        room = await alice.room(GHOST)
+        await alice.ask(room)
+        async with stack.down():
+            last = await alice.say(room, "before the kick")
+            ok(await alice.client.room_kick(room, GHOST))
+            await alice.say(room, "while it is out")
+        await stack.until("SELECT terminal_at FROM bridge_delegations WHERE event_id = $1", last)
+        async with stack.down():
+            ok(await alice.client.room_invite(room, GHOST))
+            await alice.say(room, "after the invitation")
+            for number in range(30):
+                await alice.send(room, {"number": number}, "org.example.filler")
+        await alice.sees(room, GHOST, "after the invitation")
+        assert stack.agent.prompts[1:] == ["after the invitation"]

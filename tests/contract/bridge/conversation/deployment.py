@@ -88,11 +88,15 @@ class Deployment:
             **changes,
         }
         agents = {name: {"url": agent_url, **fields} for name, fields in agents.items()}
-        self.stack = BridgeStack(Options(folder / "s", settings=settings, agents=agents))
-        self.stack.homeserver.options.registrations[0]["io.element.msc4190"] = True
-        self.stack.homeserver.write()
+        self.stack = self.build_stack(Options(folder / "s", settings=settings, agents=agents))
         self.url = self.stack.homeserver.url
         self.killed = Killed(self.stack)
+
+    def build_stack(self, options):
+        stack = BridgeStack(options)
+        stack.homeserver.options.registrations[0]["io.element.msc4190"] = True
+        stack.homeserver.write()
+        return stack
 
     @contextlib.asynccontextmanager
     async def running(self):

@@ -1,0 +1,57 @@
+"""The tests of encrypted conversations, repeated with four agents on ordinary accounts.
+
+They expect every placeholder and edit, so this homeserver has no rate limits.
+"""
+
+import shutil
+
+import pytest
+import pytest_asyncio
+
+from corral.local.servers import synapse
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SERVER_NAME, SYNAPSE, BridgeStack, ghost_of
+from corral.local.stack.topology import passable_base
+from tests.contract.bridge.encryption import test_conversations as encrypted
+from tests.harness.bridge.homeserver import ready_to_start
+
+pytestmark = [pytest.mark.asyncio(loop_scope="session"), pytest.mark.full]
+
+ONLY_APPSERVICE = ()
+for name, test in vars(encrypted).items():
+    if name.startswith("test_") and not name.removeprefix("test_").startswith(ONLY_APPSERVICE):
+        globals()[name] = test
+
+bridge, direct, group = encrypted.bridge, encrypted.direct, encrypted.group
+alice, bob = encrypted.alice, encrypted.bob
+
+
+class Accounts(BridgeStack):
+    def _synapse_options(self):
+        return synapse.Options(SERVER_NAME, self.facts["synapse_port"])
+
+    async def start(self, *names):
+        if not names:
+            await super().start(POSTGRES, SYNAPSE)
+            (self.base / "password").write_text(self.facts["password"])
+            for agent in self.settings.agents:
+                await self.person(agent)
+        await super().start(*names or [BRIDGE])
+
+
+class AccountDeployment(encrypted.EncryptedDeployment):
+    def build_stack(self, options):
+        password = str(options.directory / "password")
+        for name, agent in options.agents.items():
+            agent |= {"account": ghost_of(name), "account_password_file": password}
+        return Accounts(options)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
+async def deployment():
+    ready_to_start()
+    folder, settings = passable_base("talk-"), {"allowed_senders": [ghost_of("*")]}
+    try:
+        async with AccountDeployment(folder, encryption=True, **settings).running() as running:
+            yield running
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)

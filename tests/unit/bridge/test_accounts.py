@@ -1,0 +1,97 @@
+"""The settings of ordinary accounts, their pacing, and finding their homeserver."""
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from corral.bridge.account.discovery import discover_homeserver
+from corral.bridge.matrix.pacing import Pacing
+from corral.bridge.settings import BridgeSettings
+from corral.core.errors import ConfigError, UnavailableError
+from corral.core.settings import load
+
+ME, FRIEND, STRANGER, ROOM = "@me:hs.test", "@friend:other.test", "@stranger:hs.test", "!r"
+PLAIN = {"url": "http://127.0.0.1:1/"}
+BOT = PLAIN | {"account": "@bot:hs.test", "account_password_file": "/password"}
+
+
+def load_settings(agents, **given):
+    return load(BridgeSettings, database="postgresql:///bridge", agents=agents, **given)
+
+
+@pytest.mark.parametrize(
+    ("agents", "senders", "complaint"),
+    [
+        ({"a": BOT}, None, "name the people"),
+        ({"a": BOT}, [], "name the people"),
+        ({"a": BOT}, [ME, "*"], "name the people"),
+        ({"a": BOT | {"allowed_senders": ["@*:*"]}}, None, "name the people"),
+        ({"a": BOT}, [ME, "@bot:hs.test"], "create a second account"),
+        ({"a": BOT, "b": BOT}, [ME], "an account of its own"),
+        ({"a": BOT, "b": PLAIN}, [ME], "every agent an account"),
+        ({"a": BOT, "b": BOT | {"account": "@bot:other.test"}}, [ME], "on one server"),
+        ({"a": BOT | {"account": "bot"}}, [ME], "agents.a.account"),
+        ({"a": BOT | {"account_token_file": "/token"}}, [ME], "either account_password_file or"),
+        ({"a": PLAIN | {"account": "@bot:hs.test"}}, [ME], "either account_password_file or"),
+        ({"a": PLAIN}, [ME], "as_token: Field required"),
+    ],
+)
+def test_unusable_settings_are_refused(agents, senders, complaint):
+    with pytest.raises(ConfigError, match=complaint):
+        load_settings(agents, allowed_senders=senders)
+
+
+@pytest.mark.parametrize("inviters", [None, []])
+def test_only_named_people_are_read_and_may_invite(inviters):
+    second = BOT | {"account": "@bot2:hs.test", "allowed_senders": [FRIEND, "@team-*:hs.test"]}
+    agents = {"a": BOT | {"allowed_senders": [ME]}, "b": second}
+    settings = load_settings(agents, allowed_inviters=inviters)
+    policy = settings.intake_policy(open_by_default=True)
+    assert policy.unwelcome(STRANGER, ROOM)
+    assert not policy.may_invite(STRANGER, ROOM, "a")
+    assert policy.may_invite(ME, ROOM, "a")
+    assert [policy.access_refusal(ME, ROOM, agent) for agent in "ab"] == [None, "sender_not_allowed"]
+    assert [settings.list_people(agent) for agent in "ab"] == [[ME], [FRIEND]]
+
+
+def test_half_of_the_burst_is_kept_until_the_homeserver_shows_more():
+    now = [0.0]
+    pacing, spare = Pacing(lambda: now[0]), []
+    for _ in range(14):
+        spare.append(pacing.has_spare)
+        pacing.record_sent()
+    assert spare == [True] * 5 + [False] * 8 + [True]
+    pacing.record_limited(4.0)
+    now[0] = 29
+    assert not pacing.has_spare
+    now[0] = 30
+    assert pacing.has_spare
+
+
+@pytest.mark.parametrize(
+    ("base_url", "found"),
+    [
+        ("{origin}/matrix/", "{origin}/matrix"),
+        (None, "{origin}"),
+        ("{origin}/nothing", UnavailableError),
+        ("ftp://files.invalid", UnavailableError),
+    ],
+)
+async def test_the_homeserver_is_found_through_well_known(base_url, found):
+    async def respond(request):
+        if request.path.removeprefix("/matrix") == "/_matrix/client/versions":
+            return web.json_response({"versions": ["v1.11"]})
+        if request.path == "/.well-known/matrix/client" and base_url:
+            return web.json_response({"m.homeserver": {"base_url": base_url.format(origin=origin)}})
+        raise web.HTTPNotFound
+
+    app = web.Application()
+    app.router.add_get("/{path:.*}", respond)
+    async with TestServer(app) as server:
+        name = f"{server.host}:{server.port}"
+        origin = f"http://{name}"
+        if found is UnavailableError:
+            with pytest.raises(UnavailableError):
+                await discover_homeserver(name)
+        else:
+            assert await discover_homeserver(name) == found.format(origin=origin)
