@@ -48,4 +48,4 @@ BATCH_ADMITTED = register(
     "account.batch.admitted", "a sync's events are committed, its position not"
 )
 POSITION = register("account.position.committed", "a sync's position is committed, not announced")
-CHAT_CREATED = register("account.chat.created", "a direct chat exists; nobody is invited")
+CHAT_CREATED = register("account.chat.created", "a direct chat exists, but is not recorded")

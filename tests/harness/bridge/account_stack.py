@@ -39,15 +39,15 @@ class AccountStack(EncryptedStack):
         return synapse.Options(SERVER_NAME, port, settings=STOCK_LIMITS | changes)
 
     def lift_limits(self, user_id):
-        """Synapse caches the answer, so this must come before the user's first event."""
+        """Synapse caches the answer, so this must come before the user's first request."""
         path = self.homeserver.directory / "synapse.db"
         with contextlib.closing(sqlite3.connect(path, timeout=TIMEOUT_S)) as database, database:
             database.execute("INSERT INTO ratelimit_override VALUES (?, 0, 0)", [user_id])
 
     @contextlib.asynccontextmanager
     async def sender(self, user_id):
+        await asyncio.to_thread(self.lift_limits, user_id)
         async with Member(self.homeserver.url, user_id[1:].partition(":")[0], self.base) as member:
-            await asyncio.to_thread(self.lift_limits, user_id)
             yield member
 
     def configure(self, agent=(), **settings):

@@ -50,7 +50,10 @@ def test_only_named_people_are_read_and_may_invite(inviters):
     assert policy.unwelcome(STRANGER, ROOM)
     assert not policy.may_invite(STRANGER, ROOM, "a")
     assert policy.may_invite(ME, ROOM, "a")
-    assert [policy.access_refusal(ME, ROOM, agent) for agent in "ab"] == [None, "sender_not_allowed"]
+    assert [policy.access_refusal(ME, ROOM, agent) for agent in "ab"] == [
+        None,
+        "sender_not_allowed",
+    ]
     assert [settings.list_people(agent) for agent in "ab"] == [[ME], [FRIEND]]
 
 

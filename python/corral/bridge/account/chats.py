@@ -66,11 +66,11 @@ class DirectChats:
             await self.account.request(Method.PUT, path, direct | {person: [*known, room_id]})
         member = f"rooms/{quote(room_id, safe='')}/state/m.room.member/{quote(person, safe='')}"
         if not await self._get_optional(member):
-            # `/invite` cannot mark the room as a direct chat.
+            # The room's own invitation has failed. `/invite` cannot mark it as a direct chat.
             await self.account.request(
                 Method.PUT, member, {"membership": "invite", "is_direct": True}
             )
-            _log.info("opened a direct chat", user_id=person, room_id=room_id)
+        _log.info("opened a direct chat", user_id=person, room_id=room_id)
 
     async def _find_chat(self, person: str) -> str | None:
         joined = await self.account.request(Method.GET, "joined_rooms")
@@ -85,7 +85,9 @@ class DirectChats:
     async def _create_chat(self, person: str) -> str:
         user_id = self.account.user_id
         body = {
-            "preset": "private_chat",
+            "preset": "trusted_private_chat",
+            "is_direct": True,
+            "invite": [person],
             "topic": TOPIC,
             "creation_content": {CHAT_WITH: {"account": user_id, "person": person}},
             "initial_state": [ENCRYPTION] if self.is_encrypted else [],

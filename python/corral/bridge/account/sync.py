@@ -112,6 +112,7 @@ class AccountSync:
                 row = await self.ledger.fetchrow(SQL["account"], account.user_id)
                 if wait_s and row["batches"] < self._batches:
                     raise PositionMovedError("the ledger was restored")
+                account.problem = account.problem or row["problem"]  # a worker's, to clear it
                 asked_s = time.monotonic()
                 since, response = await self._fetch_sync(row["position"], wait_s)
                 if account.logins != logins or not active.is_set():

@@ -92,7 +92,7 @@ async def test_a_kick_is_noticed_and_a_new_invitation_accepted():
         room = await alice.room(GHOST)
         await alice.ask(room)
         async with stack.down():
-            last = await alice.say(room, "before the kick")
+            last = await alice.say(room, "before the kick", mention=[GHOST])
             ok(await alice.client.room_kick(room, GHOST))
             await alice.say(room, "while it is out")
         await stack.until("SELECT terminal_at FROM bridge_delegations WHERE event_id = $1", last)
