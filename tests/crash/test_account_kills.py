@@ -81,12 +81,13 @@ async def test_one_readable_reply_after_a_kill(stack, alice, room, point):
 @pytest.mark.parametrize("point", AROUND_POSITION)
 async def test_a_repeated_batch_runs_no_request_or_command_twice(stack, alice, point):
     plain, text = await alice.room(GHOST), secret_text()
+    kills = stack.kills().count(point)
     async with stack.down():
         asked = [await alice.say(plain, one) for one in (text, "!status")]
         stack.next_arms.append(point)
     await alice.until(lambda: all(alice.replies(plain, one) for one in asked), "both replies")
     await alice.ask(plain)
-    assert stack.kills()[-1] == point
+    assert stack.kills().count(point) == kills + 1
     assert [len(alice.replies(plain, one)) for one in asked] == [1, 1]
     assert stack.agent.starts(text) == 1
 
