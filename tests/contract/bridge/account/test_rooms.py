@@ -16,10 +16,13 @@ from tests.harness.bridge.homeserver import ready_to_start
 
 pytestmark = [pytest.mark.asyncio(loop_scope="session"), pytest.mark.full]
 
-ONLY_APPSERVICE = ()
-for name, test in vars(encrypted).items():
-    if name.startswith("test_") and not name.removeprefix("test_").startswith(ONLY_APPSERVICE):
-        globals()[name] = test
+# These send a transaction, expect an invitation to be declined, or remove an agent's ghost.
+ONLY_APPSERVICE = ("a_kicked_ghost", "a_three_day", "an_agents_own_lists", "each_chat_of")
+globals().update(
+    (name, test)
+    for name, test in vars(encrypted).items()
+    if name.startswith("test_") and not name.removeprefix("test_").startswith(ONLY_APPSERVICE)
+)
 
 bridge, direct, group = encrypted.bridge, encrypted.direct, encrypted.group
 alice, bob = encrypted.alice, encrypted.bob
