@@ -4,6 +4,7 @@ import json
 
 from corral.bridge.settings import BridgeSettings
 from tests.nix import hosts, refused_bridge
+from tests.nix.test_bridge import rendered, settings
 
 SCOUT = """agents.scout.account = "@bot:example.net";
   agents.scout.accountPasswordFile = "/run/secrets/bot";"""
@@ -39,10 +40,10 @@ def test_an_account_needs_only_its_secret_which_is_a_credential():
         assert sorted(host["watched"]) == ["/run/secrets/bot", "/run/secrets/second"]
         assert host["setup"]["environment"]["TOKENS"] == "encryption-key"
         assert "a2a-bridge registration" not in host["setup"]["script"]
-        settings = BridgeSettings(**json.loads(host["settings"]), encryption_key="k" * 32)
-        assert (settings.server_name, settings.homeserver_url) == ("example.net", "")
-        assert settings.encryption
-        assert str(settings.agents["scout"].account_password_file) == (
+        loaded = BridgeSettings(**json.loads(host["settings"]), encryption_key="k" * 32)
+        assert (loaded.server_name, loaded.homeserver_url) == ("example.net", "")
+        assert loaded.encryption
+        assert str(loaded.agents["scout"].account_password_file) == (
             "/run/credentials/a2a-bridge.service/agent-scout.account_password_file"
         )
 
@@ -52,6 +53,12 @@ def test_a_local_synapse_serves_its_own_accounts_without_a_registration():
     host = hosts.one(bridge(scout, SENDERS, more=refused_bridge.SYNAPSE), WANTED)
     assert (host["failed"], host["registrations"]) == ([], [])
     assert json.loads(host["settings"])["homeserver_url"] == "http://127.0.0.1:8008"
+
+
+def test_the_settings_build_without_the_secret(tmp_path):
+    built = settings(rendered(tmp_path, SCOUT + SENDERS))
+    assert built["agents"]["scout"]["account"] == "@bot:example.net"
+    assert "/run/secrets" not in json.dumps(built)
 
 
 def test_each_mistake_has_one_message_that_names_its_option():

@@ -1,14 +1,19 @@
 """`corral up --account`, against a separate Synapse with default rate limits."""
 
+import asyncio
 import contextlib
 import json
 import os
 import pty
 import re
 import shlex
+import shutil
 import subprocess
+import sys
 import tomllib
 
+import aiohttp
+import asyncpg
 import pytest
 
 from corral.local.servers import synapse, wait
@@ -19,6 +24,7 @@ from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD, STOCK_LIMITS
 from tests.harness.bridge.encrypted_stack import Member
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import ok
+from tests.harness.console import Console
 
 BOT = "@bot:corral.test"
 WHO = ("--account", BOT, "--allow", ALICE)
@@ -55,6 +61,15 @@ async def bot(server):
 async def alice(server, reachable):
     async with Member(server.url, "alice-1", reachable) as alice:
         yield alice
+
+
+@pytest.fixture
+def a2a_url(shell):
+    port = free_port()
+    argv = [sys.executable, "-P", "-m", "corral.local.agents.a2a_echo", str(port)]
+    with subprocess.Popen([*argv, shell.folder / "starts"], env=shell.env) as process:
+        yield f"http://127.0.0.1:{port}"
+        process.terminate()
 
 
 async def accept_chat(person):
@@ -98,6 +113,48 @@ def typing(shell, password, *words):
 
 
 @pytest.mark.timeout(600)
+async def test_one_command_gives_an_encrypted_chat_that_survives_a_restore(
+    shell, server, bot, alice
+):
+    flags = (*WHO, "--password-file", "password", "--homeserver", server.url)
+    base, backup = shell.deployment(*WHO), str(shell.folder / "backup")
+    with shell.up(*flags, "--webhook", "ci=Explain"):
+        assert f"as {ALICE}, accept the invitation from {BOT}" in shell.printed
+        assert "warning" not in shell.printed
+        room = await accept_chat(alice)
+        await ask(alice, room, "hello there", "hello there")
+        assert alice.client.rooms[room].encrypted
+        config = json.loads((base / "bridge.json").read_text())
+        assert not [key for key in config if "rate" in key or "burst" in key]
+        secret = {"Authorization": f"Bearer {(base / 'webhook_secret').read_text()}"}
+        async with aiohttp.ClientSession(headers=secret) as http:
+            await http.post(f"http://127.0.0.1:{config['webhook_port']}/hooks/ci", data="red build")
+        await alice.sees(room, BOT, "red build")
+        assert "in your Matrix app" in shell.run("say", "hello", status=64).stderr
+    assert not (base / "synapse").exists()
+
+    with shell.up(*flags, "--", "rev"):
+        asked = await alice.say(room, "stressed")
+        await alice.sees(room, BOT, "desserts")
+    await alice.say(room, "reward")
+    with shell.up("--dir", str(base)):
+        await alice.sees(room, BOT, "drawer")
+        assert "this start only" not in shell.printed
+        assert shell.run("doctor").stdout.endswith(" 0 with warnings, 0 failed\n")
+        assert "scout" in shell.run("trace", asked).stdout
+        assert shell.run("logs", "-n", "1000", "bridge").stdout.count('"logged in"') == 1
+        assert len(Console(shell.printed).get("messages")["messages"]) >= 3
+        shell.run("backup", backup)
+    assert (await bot.call("GET", f"/profile/{BOT}"))["displayname"] == "bot"
+
+    shutil.rmtree(base)
+    restored = str(shell.folder / ".corral/new")
+    shell.run("restore", "--dir", restored, backup)
+    with shell.up("--dir", restored):
+        await ask(alice, room, "deliver", "reviled")
+
+
+@pytest.mark.timeout(600)
 async def test_a_typed_password_is_kept_only_if_it_works(shell, server, bot, alice):
     flags, base = (*WHO, "--homeserver", server.url), shell.deployment(*WHO)
     key = "A" * 43
@@ -115,6 +172,41 @@ async def test_a_typed_password_is_kept_only_if_it_works(shell, server, bot, ali
     with shell.up(*flags, "--replace-cross-signing"):
         assert "already has cross-signing keys" not in shell.printed
     assert "replace_cross_signing" not in (base / "corral.toml").read_text()
+
+
+@pytest.mark.timeout(600)
+async def test_a_later_start_survives_an_outage_and_a_service_a_refusal(
+    shell, a2a_url, server, bot, alice
+):
+    token, base = shell.folder / "token", shell.deployment(*WHO)
+    flags = (*WHO, "--token-file", "token", "--homeserver", server.url, "--a2a", a2a_url)
+    token.write_text("wrong")
+    assert "token that is wrong" in shell.run("up", "--service", *flags, status=78).stderr
+    token.write_text(bot.token)
+    with shell.up(*flags):
+        room = await accept_chat(alice)
+
+    server.stop()
+    with shell.up("--dir", str(base)):
+        assert "the homeserver is unavailable" in shell.printed
+        ledger = await asyncpg.connect((base / "database").read_text())
+        await ledger.execute("UPDATE bridge_accounts SET synced_at = now() - interval '1 hour'")
+        await ledger.close()
+        assert "has not synced for 60 minutes" in shell.run("status", status=1).stdout
+        assert "has not synced" in json.dumps(Console(shell.printed).get("status"))
+        server.start()
+        await ask(alice, room, "after the outage", "after the outage")
+
+    token.write_text("wrong")
+    assert str(token) in shell.run("up", "--dir", str(base), status=78).stderr
+    with shell.start("up", "--service", "--dir", str(base)) as service:
+        try:
+            assert "up: ready" in await asyncio.to_thread(service.stdout.readline)
+            token.write_text(bot.token)
+            await ask(alice, room, "with the new token", "with the new token")
+        finally:
+            service.terminate()
+        assert "token that is wrong" in service.stderr.read()
 
 
 @pytest.mark.parametrize(
@@ -166,6 +258,7 @@ def test_the_account_follows_the_agent_and_is_saved(shell):
     assert list(check()["agents"]) == ["scout"]
     settings = json.loads((base / "bridge.json").read_text())
     assert [settings["schedules"]["news"][key] for key in ("room", "owner")] == [ALICE, ALICE]
+    assert settings["operator"] == ALICE
     assert "display_name" not in settings["agents"]["scout"]
     assert "corral.test" not in json.dumps(settings).replace(ALICE, "").replace(BOT, "")
 
