@@ -14,6 +14,7 @@ from corral.bridge.domain import Reason
 from corral.bridge.encryption import crashpoints as keys
 from corral.bridge.matrix.messages import NOTICES, PARTIAL, PLACEHOLDER
 from corral.local.servers import wait
+from corral.local.servers.synapse import UNLIMITED
 from corral.local.stack.bridge import BRIDGE, POSTGRES
 from tests.crash import test_encrypted_rooms as rooms
 from tests.harness.bridge import unprompted_trial
@@ -35,14 +36,15 @@ SETTINGS = unprompted_trial.SETTINGS | {
     "max_task_progress_posts": 3,
     "loop_turns_max": 0,
 }
-EXPIRY = {"refreshable_access_token_lifetime": "5s"}
+HOMESERVER = {"refreshable_access_token_lifetime": "5s", "rc_message": UNLIMITED}
+HOMESERVER |= {"rc_joins": {"local": UNLIMITED}, "rc_invites": {"per_user": UNLIMITED}}
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def stack():
     """The agent's messages are not rate limited here, but its logins are."""
-    async with account_stack(EXPIRY, **SETTINGS) as made:
-        made.lift_limits(GHOST)
+    async with account_stack(HOMESERVER, **SETTINGS) as made:
+        made.configure({"account_rate_per_min": 0})
         made.next_arms += SETUP
         yield made
 

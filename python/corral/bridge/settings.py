@@ -75,6 +75,9 @@ class AgentSettings(BaseModel):
     account_token_file: Path | None = Field(
         default=None, description="File with an access token, in place of the password."
     )
+    account_rate_per_min: float = Field(
+        default=12.0, ge=0, description="Events that the homeserver allows the account. 0: any."
+    )
     replace_cross_signing: bool = Field(
         default=False,
         description="Replace cross-signing keys that another client gave the account.",

@@ -59,7 +59,7 @@ def test_only_named_people_are_read_and_may_invite(inviters):
 
 def test_half_of_the_burst_is_kept_until_the_homeserver_shows_more():
     now = [0.0]
-    pacing, spare = Pacing(lambda: now[0]), []
+    pacing, spare = Pacing(12, lambda: now[0]), []
     for _ in range(14):
         spare.append(pacing.has_spare)
         pacing.record_sent()

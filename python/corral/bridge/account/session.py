@@ -69,7 +69,7 @@ class Account:
         self.device_id = ""
         self.logins = 0
         self.problem: str | None = None
-        self.pacing = Pacing()
+        self.pacing = Pacing(agent.account_rate_per_min)
         self.api = Api(homeserver_url, "", http, authorize=self._authorize)
         self._url, self._ledger, self._http = homeserver_url, ledger, http
         self._may_log_in = may_log_in

@@ -1,16 +1,17 @@
 """Keep part of an account's rate limit for answers and questions. No I/O.
 
-A homeserver does not publish its limit, so this follows Synapse's default until the homeserver
+A homeserver does not publish its limit, so this follows the configured one until the homeserver
 shows a different one.
 """
 
+import math
 import time
 from collections.abc import Callable
 from typing import Final
 
 from corral.bridge.limits import Bucket, Rate
 
-DEFAULT_RATE: Final = Rate(per_minute=12, burst=10)
+BURST: Final = 10  # Synapse's default
 RESERVE: Final = 5  # events that only answers, questions and notices may use
 OVERDRAFTS_MAX: Final = 3  # accepted beyond the limit, after which it is taken not to apply
 
@@ -18,10 +19,10 @@ OVERDRAFTS_MAX: Final = 3  # accepted beyond the limit, after which it is taken 
 class Pacing:
     """An estimate of the homeserver's token bucket for one account."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, per_minute: float, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._bucket = Bucket(DEFAULT_RATE, DEFAULT_RATE.burst, clock())
-        self._overdrafts = 0
+        self._bucket = Bucket(Rate(per_minute, BURST), BURST, clock())
+        self._overdrafts = 0 if per_minute else OVERDRAFTS_MAX
 
     @property
     def has_spare(self) -> bool:
@@ -36,6 +37,6 @@ class Pacing:
 
     def record_limited(self, retry_after_s: float) -> None:
         """The delay is at most the time in which the homeserver grants one more event."""
-        per_minute = min(self._bucket.rate.per_minute, 60 / retry_after_s)
-        self._bucket = Bucket(Rate(per_minute, DEFAULT_RATE.burst), 0, self._clock())
+        per_minute = min(self._bucket.rate.per_minute or math.inf, 60 / retry_after_s)
+        self._bucket = Bucket(Rate(per_minute, BURST), 0, self._clock())
         self._overdrafts = 0

@@ -46,6 +46,7 @@ class AccountDeployment(encrypted.EncryptedDeployment):
         password = str(options.directory / "password")
         for name, agent in options.agents.items():
             agent |= {"account": ghost_of(name), "account_password_file": password}
+            agent["account_rate_per_min"] = 0
         return Accounts(options)
 
 
