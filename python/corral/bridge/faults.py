@@ -61,7 +61,8 @@ async def find_faults(database: Connection, settings: BridgeSettings) -> list[Fi
         health.check_runs(f"agent {row['ghost']}", row["failures"], _explain(row), row["job_id"])
         for row in failed
     ]
-    for state in (State.STUCK, State.HELD):
+    has_open_jobs = await database.fetchval(SQL["has_open_jobs"])  # spares an idle database
+    for state in (State.STUCK, State.HELD) if has_open_jobs else ():
         statement = "\n".join((listing.SQL["matching"], SQL["stuck"]))
         rows = await database.fetch(statement, *listing.list_values(Query(wall_ms(), state)))
         found += map(_describe_stuck, rows)

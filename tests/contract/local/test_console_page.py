@@ -75,7 +75,10 @@ def stack():
     ready_to_start()
     shell = Shell(passable_base("corral-console-"))
     try:
-        with shell.up("--bridge", "--", "sh", "-c", AGENT, str(shell.folder / "running")):
+        command = json.dumps(["sh", "-c", AGENT, str(shell.folder / "running")])
+        config = f"demo = true\n[bridge]\n[agents.scout]\ncommand = {command}\n"
+        (shell.folder / "corral.toml").write_text(config)
+        with shell.up("--config", "corral.toml"):
             made = Stack(shell)
             made.query(HISTORY)
             assert shell.say("the secret") == "the secret"
@@ -132,6 +135,9 @@ def test_the_page_updates_itself_and_shows_names_as_text(stack, tmp_path):
     seen = visit(stack, "watch", tmp_path, send=send, env=stack.shell.env)
     assert "@you:corral.test" in seen["questions"]
     assert "every 2 hours" in seen["tables"]
+    (question,) = stack.console.get("messages", state="question")["messages"]
+    causes = stack.console.get("timeline", id=question["id"])["causes"]
+    assert causes == ["The agent has asked a question, which only @you:corral.test can answer."]
     assert all(text in seen["tables"] for text in ("every 2", "No webhook", "available"))
     assert seen["senders"] == [HOSTILE, "@eve\\u202e:corral.test"]
     assert seen["focusKept"]

@@ -3,6 +3,9 @@
 -- name: failed_runs
 SELECT * FROM bridge_failed_runs WHERE ghost = ANY ($1::text[]) ORDER BY ghost;
 
+-- name: has_open_jobs
+SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL);
+
 -- name: stuck
 -- Follows `matching` of listing.sql. A job that only waits for its turn is the result of a full
 -- queue or of another job's fault, and has no code of its own.

@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import os
 import signal
+import subprocess
 
 import pytest
 from aiohttp import web
@@ -124,6 +126,23 @@ async def test_an_unknown_outcome_in_an_operators_room(bridge, alice, bob, group
             query = "SELECT job_id FROM bridge_delegations WHERE event_id = $1"
             job_id = await bridge.sql.fetchval(query, asked)
             assert await run_command(bridge, "resolve", job_id, "--note", "it had not started")
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    mount = ["mount", "-t", "tmpfs", "-o", "size=10m", "small", str(tmp_path)]
+    if os.geteuid() or subprocess.run(mount, check=False).returncode:
+        pytest.skip("needs root, to mount a small disk")
+    yield tmp_path
+    subprocess.run(["umount", str(tmp_path)], check=True)
+
+
+async def test_a_filling_disk(bridge, alice, direct, small_disk):
+    async with watched(bridge, alice, watched_disks=[str(small_disk)]) as operator:
+        await asyncio.to_thread((small_disk / "file").write_bytes, bytes(9_900_000))
+        async with operator.sees_fault("is nearly full: 0 of 10 MiB are free"):
+            assert not (await run_command(bridge, "status"))["healthy"]
+            await asyncio.to_thread((small_disk / "file").unlink)
 
 
 async def test_a_spent_budget(bridge, alice, direct):
