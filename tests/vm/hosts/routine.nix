@@ -35,6 +35,10 @@
     a2a-bridge = {
       asTokenFile = "/run/secrets/as-token";
       encryption.enable = true;
+      settings = {
+        operator = "@operator:corral.test";
+        alert_after_s = 2;
+      };
     };
     tamq.users.alice = { };
     corral.backup = {

@@ -1,0 +1,34 @@
+"""A failed backup notifies the operator once, and so does the next good one, after a kill."""
+
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
+import json
+
+CURL = "curl -sSfg 'http://[::1]:8118/_matrix/client/v3"
+ACCOUNT = {"username": "operator", "password": "a-password", "auth": {"type": "m.login.dummy"}}
+
+with subtest("the operator accepts the agent's invitation"):
+    machine.wait_for_unit("a2a-bridge.service", timeout=300)
+    registered = machine.wait_until_succeeds(f"{CURL}/register' -d '{json.dumps(ACCOUNT)}'")
+    auth = f"-H 'Authorization: Bearer {json.loads(registered)['access_token']}'"
+    invited = f"{CURL}/sync?timeout='$RANDOM {auth} | jq -er '.rooms.invite | keys[0]'"
+    room = machine.wait_until_succeeds(invited, timeout=120).strip()
+    machine.succeed(f"{CURL}/join/{room}' {auth} -d '{{}}'")
+    notified = f"{CURL}/notifications' {auth} | jq -r '.notifications[].event.content.body'"
+
+with subtest("a backup fails"):
+    machine.succeed("mount -t tmpfs -o size=4k full /var/backup/corral")
+    machine.fail("systemctl start corral-backup")
+    machine.wait_until_succeeds(f"{notified} | grep 'Fault: corral-backup.service'", timeout=120)
+
+with subtest("after a kill of the bridge, a backup succeeds"):
+    machine.succeed("corral-vm kill --all a2a-bridge", "umount /var/backup/corral")
+    machine.wait_for_unit("a2a-bridge.service")
+    machine.succeed("systemctl start corral-backup")
+    machine.wait_until_succeeds(f"{notified} | grep 'Resolved: corral-backup'", timeout=120)
+    # Synapse can take longer than `alert_after_s` to start, which is an alert of its own.
+    alerts = machine.succeed(notified)
+    assert alerts.count(": corral-backup.service") == 2, alerts
+    print(alerts)
+
+machine.shutdown()
