@@ -45,6 +45,11 @@ class Room:
     def bridged(self) -> bool:
         return self.portal.bridged
 
+    @property
+    def has_one_person(self) -> bool:
+        """Whether at most one person is there with the agents."""
+        return bool(self.ghosts) and self.members_min <= len(self.ghosts) + 1
+
 
 @dataclass(slots=True)
 class _Entry:
@@ -92,7 +97,7 @@ class RoomDirectory:
         person = kind == "m.room.member" and as_id(event["state_key"]) not in self._ghosts
         if person and entry.room:
             entry.room.members_min -= as_dict(event, "content").get("membership") != "join"
-            if entry.room.members_min > DIRECT_MEMBERS:
+            if entry.room.members_min > DIRECT_MEMBERS and not entry.room.has_one_person:
                 return
         self.invalidate(room_id)
 

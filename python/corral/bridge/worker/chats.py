@@ -26,7 +26,7 @@ async def describe_chat(job: Job, homeserver: Homeserver) -> Chat:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             room = await homeserver.directory.get(job.room_id)
-            if isinstance(room, Room) and room.direct_since_ms is not None:
+            if isinstance(room, Room) and room.has_one_person:
                 group = False
             # Only commands depend on the rank, so other messages cost no request.
             if job.has_event and (job.prompt or "").startswith(("!", "/")):

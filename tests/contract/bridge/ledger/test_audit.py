@@ -11,6 +11,7 @@ import prometheus_client  # noqa: F401  its import reads files, which must not h
 import pytest
 import structlog
 
+from corral.bridge import periodic
 from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError
 from corral.bridge.incoming import Cancel, Redaction, Refusal
@@ -173,7 +174,7 @@ async def a_row_that_the_database_refuses(bridge: Bridge) -> None:
     async def write() -> None:
         await bridge.pool.execute("UPDATE bridge_delegations SET result = $1", WORD)
 
-    rounds = asyncio.ensure_future(bridge.coordinator._repeat_every(3600, write))
+    rounds = asyncio.ensure_future(periodic.repeat(write, 3600))
     loose = asyncio.ensure_future(write())
     await asyncio.wait({loose})
     asyncio.get_running_loop().call_exception_handler(
