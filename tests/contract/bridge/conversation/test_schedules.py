@@ -69,6 +69,7 @@ async def test_the_owner_gets_a_scheduled_question_and_loses_access_by_leaving(
 ):
     await bob.say(group, "!schedule every 1h ask Which?")
     await bob.sees(group, ECHO, "next run")
+    bob.timeline.clear()  # the confirmation quotes the same text
     await make_due(bridge, group, 600)
     question = await bob.sees(group, ECHO, "Which?")
     assert question["content"]["m.mentions"] == {"user_ids": [bob.user_id]}
