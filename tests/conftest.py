@@ -97,7 +97,9 @@ def blockbuster() -> Iterator[BlockBuster]:
         # The local stack reads its own settings through the helpers in `corral.core`.
         detector.functions[function].can_block_in("corral/local/stack/bridge.py", "_load_settings")
     for function in detector.functions.values():  # and Redis' files, before it starts Redis
-        function.can_block_in("corral/core/redis_files.py", {"list_files", "strip_trailing_zeros"})
+        function.can_block_in(
+            "corral/core/redis/append_only.py", {"list_files", "strip_trailing_zeros"}
+        )
     detector.activate()
     try:
         yield detector

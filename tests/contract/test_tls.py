@@ -8,8 +8,8 @@ import pytest
 import redis
 
 from corral.bridge.ledger.primary import connect_primary
-from corral.core import redis as connector
-from corral.core.redisurl import RedisEndpoint
+from corral.core.redis import connection as connector
+from corral.core.redis.urls import RedisEndpoint
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.postgres import SUPERUSER, PostgresServer, find_postgres
 from corral.local.servers.redis import RedisServer, find_server

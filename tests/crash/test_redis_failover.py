@@ -15,7 +15,7 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge.ports import Submission, Task, TaskState
-from corral.core import redisurl
+from corral.core.redis import urls
 from corral.cowboy.streams import admin
 from corral.cowboy.streams.connection import RedisFault
 from corral.local.servers.wait import at
@@ -90,7 +90,7 @@ class Site:
         """Send as `cowboy send` does, and retry each message until it is accepted."""
         login = self.house.topology.source_login(AGENT, source)
         endpoint = replace(
-            redisurl.parse(self.redis.url), username=login.username, password=login.password,
+            urls.parse(self.redis.url), username=login.username, password=login.password,
             sentinel_password=SENTINEL_PASSWORD, min_replicas=self.min_replicas,
         )  # fmt: skip
         config, sent = self.house.config(source), []

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from corral.core.redis_settings import RedisSettings
+from corral.core.redis.settings import RedisSettings
 from corral.gateway.settings import AgentEntry, GatewaySettings
 from tests.nix import nix, options_page, refused_gateway, render, rendered_hosts, verify
 from tests.nix.render.outputs import BuildError

@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 
-from corral.core import procfs
+from corral.core.system import procfs
 from corral.local.servers.tether import tethered
 
 

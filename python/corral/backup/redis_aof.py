@@ -14,7 +14,7 @@ from typing import BinaryIO, Final
 from corral.backup import disk
 from corral.backup.manifest import now
 from corral.core.errors import StorageError
-from corral.core.redis_files import parse_row
+from corral.core.redis.append_only import parse_row
 
 MANIFEST: Final = ".manifest"
 UNFINISHED: Final = "temp"

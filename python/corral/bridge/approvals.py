@@ -26,7 +26,7 @@ from typing import Final
 
 from corral.bridge import ids, keywords
 from corral.bridge.incoming import Mention
-from corral.core.decisions import split_words
+from corral.core.wire.decisions import split_words
 
 GAP_MIN_S: Final = 2.0  # a second "yes" for one question must not approve the next
 CHOICES_MAX: Final = 256

@@ -8,10 +8,10 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.ledger import listing
 from corral.bridge.settings import BridgeSettings
-from corral.core import health
 from corral.core.clock import wall_ms
-from corral.core.findings import Finding, ok, warning
-from corral.core.listing import OVERDUE_MS, Query, State
+from corral.core.diagnosis import health
+from corral.core.diagnosis.findings import Finding, ok, warning
+from corral.core.diagnosis.listing import OVERDUE_MS, Query, State
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/faults.sql")

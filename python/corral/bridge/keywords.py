@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from corral.core.decisions import ALWAYS, NO, YES, split_words
+from corral.core.wire.decisions import ALWAYS, NO, YES, split_words
 
 CANCEL_PATTERN: Final = r"!(?:cancel|stop)(?![\w-])"
 

@@ -14,7 +14,7 @@ from corral.core.cli import (
     json_option,
     log_level_option,
 )
-from corral.core.queries import add_query_commands
+from corral.core.diagnosis.queries import add_query_commands
 
 if TYPE_CHECKING:
     from corral.bridge.settings import BridgeSettings
@@ -122,7 +122,7 @@ def status(output: Output) -> int:
     import asyncio
 
     from corral.bridge.doctor.status import read_status
-    from corral.core import findings
+    from corral.core.diagnosis import findings
 
     found, counts = asyncio.run(read_status(_load_settings()))
     return findings.show(output, found, **counts)
@@ -145,7 +145,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     import asyncio
 
     from corral.bridge.doctor.collect import diagnose
-    from corral.core import findings
+    from corral.core.diagnosis import findings
 
     return findings.show(output, asyncio.run(diagnose(_load_settings(), rooms)))
 

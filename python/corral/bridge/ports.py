@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final, Protocol
 
-from corral.core.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
-from corral.core.chats import Chat
+from corral.core.wire.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
+from corral.core.wire.chats import Chat
 
 # ---- A2A --------------------------------------------------------------------------------------
 

@@ -64,11 +64,11 @@ from corral.bridge.worker.late_output import LateWatcher
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.errors import CorralError, UnavailableError
-from corral.core.garbage import limit_collections
 from corral.core.ids import new_uuid
 from corral.core.metrics import Metrics
 from corral.core.notify import Notifier
 from corral.core.sqlfiles import load_sql
+from corral.core.system.garbage import limit_collections
 
 if TYPE_CHECKING:
     from corral.bridge.encryption.service import Encryption

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
-from corral.core import sockets
+from corral.core.system import sockets
 from corral.cowboy import attachments
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
 

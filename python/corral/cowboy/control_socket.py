@@ -17,8 +17,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, ClassVar, Final, Self
 
-from corral.core import logs, sandbox, sockets
+from corral.core import logs
 from corral.core.errors import CorralError, UnavailableError, UsageError
+from corral.core.system import sandbox, sockets
 
 FRAME_MAX_BYTES: Final = 1024 * 1024  # per request or response, newline included
 READ_TIMEOUT_S: Final = 10.0

@@ -232,7 +232,7 @@ class Parsed(_ParsedFields):
 
     attachments: bytes | None = None
     approval: bytes | None = None  # id of the permission request that this message answers
-    chat: bytes | None = None  # see `core.chats`
+    chat: bytes | None = None  # see `core.wire.chats`
 
 
 def _check_metadata(value: bytes, limit: int) -> tuple[bytes | None, bool]:

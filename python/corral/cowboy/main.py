@@ -17,8 +17,8 @@ import click
 
 from corral import __version__
 from corral.core.cli import defer_garbage_collection, log_level_option
+from corral.core.diagnosis.queries import add_query_commands
 from corral.core.errors import UsageError
-from corral.core.queries import add_query_commands
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     EXIT_UNHEALTHY,
@@ -86,7 +86,7 @@ def run(agent: str, log_level: str) -> None:
 @click.argument("folder", type=click.Path(path_type=Path))
 def strip_aof_zeros(folder: Path) -> None:
     """Remove trailing zeros from the `appendonlydir` of a stopped Redis. Its unit runs this."""
-    from corral.core.redis_files import strip_trailing_zeros
+    from corral.core.redis.append_only import strip_trailing_zeros
 
     if repair := strip_trailing_zeros(folder):
         click.echo(repair, err=True)

@@ -10,20 +10,21 @@ from typing import Annotated
 from pydantic import AfterValidator, Field, SecretStr
 from pydantic_settings import SettingsConfigDict
 
-from corral.core import redisurl, sockets
 from corral.core.errors import ConfigError, UsageError
-from corral.core.redis_settings import RedisSettings
+from corral.core.redis import urls
+from corral.core.redis.settings import RedisSettings
+from corral.core.system import sockets
 from corral.cowboy.config import FILE_NAME, SourcesFile, is_name, load_sources
 
 # The kernel keeps 108 bytes for a Unix socket's path, its NUL included.
 SOCKET_PATH_MAX_BYTES = sockets.PATH_MAX_BYTES
 
 
-RedisEndpoint = redisurl.RedisEndpoint
+RedisEndpoint = urls.RedisEndpoint
 
 
 def _redis_url(value: str) -> str:
-    redisurl.parse(value, "use redis_username, redis_password")
+    urls.parse(value, "use redis_username, redis_password")
     return value
 
 

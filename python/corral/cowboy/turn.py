@@ -62,7 +62,7 @@ class Turn:
     attachments: bytes | None = None  # not kept in memory while the turn waits
     approval: bytes | None = None  # id of the permission request that this turn answers
     reply_fields: Mapping[str, bytes] | None = None  # added to the reply's outbox entry
-    chat: bytes | None = None  # see `core.chats`
+    chat: bytes | None = None  # see `core.wire.chats`
 
     @property
     def channel_key(self) -> bytes:

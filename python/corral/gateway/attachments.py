@@ -1,6 +1,6 @@
 """Convert between A2A file and data parts and the stream field `corral_attachments`. No I/O.
 
-The field is a JSON array of `corral.core.a2a` items. The gateway never fetches a URL.
+The field is a JSON array of `corral.core.wire.a2a` items. The gateway never fetches a URL.
 """
 
 import json
@@ -8,8 +8,8 @@ import math
 from collections.abc import Sequence
 from typing import Any, Final
 
-from corral.core.a2a import PART_FIELDS, Item, normalize_base64, to_item
 from corral.core.text import has_control, is_storable
+from corral.core.wire.a2a import PART_FIELDS, Item, normalize_base64, to_item
 from corral.gateway.errors import AttachmentsTooLargeError, ContentTypeError, InvalidParamsError
 
 COUNT_MAX: Final = 32

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral import __version__
-from corral.core import a2a
-from corral.core.schedule_requests import CONTEXT_KEY
+from corral.core.wire import a2a
+from corral.core.wire.schedule_requests import CONTEXT_KEY
 
 _BEARER: Final = {"httpAuthSecurityScheme": {"scheme": "Bearer"}}
 _OLD_BEARER: Final = {"type": "http", "scheme": "bearer"}

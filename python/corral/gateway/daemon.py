@@ -6,11 +6,12 @@ import os
 import signal
 from typing import NoReturn
 
-from corral.core import logs, sockets
-from corral.core.allocator import release_large_blocks
+from corral.core import logs
 from corral.core.errors import StorageError, UnavailableError
 from corral.core.notify import Notifier
-from corral.core.redis import ClusterError
+from corral.core.redis.connection import ClusterError
+from corral.core.system import sockets
+from corral.core.system.allocator import release_large_blocks
 from corral.gateway import tokens
 from corral.gateway.metrics import GatewayMetrics
 from corral.gateway.relay import Relay

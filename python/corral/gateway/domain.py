@@ -21,9 +21,9 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
-from corral.core.chats import Chat
 from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
+from corral.core.wire.chats import Chat
 
 _SEALED: Final = b"key1"  # starts a keyed fingerprint
 DAY_S: Final = 86_400

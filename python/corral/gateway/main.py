@@ -18,10 +18,10 @@ from corral.core.cli import (
     json_option,
     log_level_option,
 )
-from corral.core.queries import add_query_commands
+from corral.core.diagnosis.queries import add_query_commands
 
 if TYPE_CHECKING:
-    from corral.core.listing import Query
+    from corral.core.diagnosis.listing import Query
 
 
 class GatewayGroup(ProgramGroup):
@@ -71,7 +71,7 @@ def check_config(output: Output) -> None:
       GATEWAY_CONFIG=gateway.json corral-gateway check-config
     """
     from corral.core.settings import load
-    from corral.core.sockets import check_path
+    from corral.core.system.sockets import check_path
     from corral.gateway.settings import GatewaySettings
 
     settings = load(GatewaySettings)
@@ -94,7 +94,7 @@ def status(output: Output) -> int:
       corral-gateway status --json
     """
     defer_garbage_collection()
-    from corral.core import findings
+    from corral.core.diagnosis import findings
     from corral.core.settings import load
     from corral.gateway.settings import GatewaySettings
     from corral.gateway.status import read_status
@@ -116,7 +116,7 @@ def doctor(output: Output) -> int:
     Example:
       corral-gateway doctor
     """
-    from corral.core import findings
+    from corral.core.diagnosis import findings
     from corral.core.settings import load
     from corral.gateway.doctor.collect import diagnose
     from corral.gateway.settings import GatewaySettings

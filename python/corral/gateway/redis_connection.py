@@ -6,8 +6,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from corral.core import files, redisurl
-from corral.core.redisurl import RedisEndpoint
+from corral.core import files
+from corral.core.redis import urls
+from corral.core.redis.urls import RedisEndpoint
 
 if TYPE_CHECKING:
     import redis.asyncio
@@ -36,7 +37,7 @@ def endpoint(url: str) -> Endpoint:
 
     The `ValueError` never quotes the URL, which may contain a password.
     """
-    parsed = redisurl.parse(url, "each agent has a password_file")
+    parsed = urls.parse(url, "each agent has a password_file")
     if parsed.socket == "/":
         raise ValueError("must be unix:///path/of/the.sock")
     host, port = parsed.sentinels[0] if parsed.sentinels else (parsed.host, parsed.port)
@@ -81,10 +82,11 @@ class Stream:
 
 async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> "redis.asyncio.Redis":
     """Open a connection to the primary. Raises `RedisError`, `OSError` or `ConfigError`."""
-    import corral.core.redis  # the settings import this module, and `status` needs no Redis
+    # The settings import this module, and `status` needs no Redis.
+    from corral.core.redis import connection
 
     login = replace(stream.server, password=await asyncio.to_thread(stream.password))
-    return await corral.core.redis.connect(login, timeout_s)
+    return await connection.connect(login, timeout_s)
 
 
 async def run_command(client: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:

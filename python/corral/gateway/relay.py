@@ -20,12 +20,13 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from redis.exceptions import NoScriptError, RedisError, ResponseError
 
-from corral.core import a2a, logs
+from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, UnavailableError
-from corral.core.redis import ClusterError, ReplicaAck
+from corral.core.redis.connection import ClusterError, ReplicaAck
+from corral.core.wire import a2a
 from corral.gateway import attachments, crashpoints, domain
 from corral.gateway.domain import Answer, Delivery, State
 from corral.gateway.redis_connection import Stream, connect, reraise_cancellation, run_command

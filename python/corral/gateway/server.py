@@ -17,10 +17,11 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from corral.core import a2a, logs
+from corral.core import logs
 from corral.core.errors import CorralError
-from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
+from corral.core.http.server import BodyError, BodyReader, HttpLimits, LimitedRunner
 from corral.core.text import without_control
+from corral.core.wire import a2a
 from corral.gateway import card, wire
 from corral.gateway.domain import ENDED, Send, Task
 from corral.gateway.errors import (

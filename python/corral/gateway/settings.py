@@ -7,8 +7,8 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from pydantic_settings import SettingsConfigDict
 
-from corral.core.httplimits import HttpLimits
-from corral.core.redis_settings import RedisSettings
+from corral.core.http.limits import HttpLimits
+from corral.core.redis.settings import RedisSettings
 from corral.core.settings import FileMode
 from corral.gateway import redis_connection
 from corral.gateway.card import Profile

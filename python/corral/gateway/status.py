@@ -5,10 +5,12 @@ import json
 from dataclasses import replace
 from typing import Any, Final
 
-from corral.core import a2a, health, listing, probe
+from corral.core.diagnosis import health, listing
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ForeignDatabaseError, UnavailableError
-from corral.core.findings import Finding
+from corral.core.http import probe
 from corral.core.sqlite import SqliteReader, load_sql
+from corral.core.wire import a2a
 from corral.gateway.doctor.checks import ServiceFacts, check_service, check_tasks
 from corral.gateway.doctor.collect_tasks import collect_tasks
 from corral.gateway.settings import GatewaySettings

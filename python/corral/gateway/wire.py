@@ -9,11 +9,11 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
 
-from corral.core import a2a, chats
-from corral.core.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
-from corral.core.decisions import APPROVAL_KEY as APPROVAL_KEY  # noqa: PLC0414  re-exported
-from corral.core.schedule_requests import CONTEXT_KEY
 from corral.core.text import has_control, is_storable
+from corral.core.wire import a2a, chats
+from corral.core.wire.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
+from corral.core.wire.decisions import APPROVAL_KEY as APPROVAL_KEY  # noqa: PLC0414  re-exported
+from corral.core.wire.schedule_requests import CONTEXT_KEY
 from corral.gateway import attachments, domain
 from corral.gateway.domain import LateTask, Limits, Message, Send, State, Task
 from corral.gateway.errors import (

@@ -20,8 +20,8 @@ from corral.bridge.account.problems import ADVICE
 from corral.bridge.ledger.database import Target
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, UnavailableError, UsageError
-from corral.core.findings import Finding
 from corral.local.config import accounts
 from corral.local.config.description import Description
 from corral.local.servers import wait

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from corral.core.recurrence import RecurrenceError, parse_when
+from corral.core.times.recurrence import RecurrenceError, parse_when
 from corral.local import hints
 from corral.local.config import accounts
 from corral.local.config.description import SYNAPSE_DATABASES, needs_bridge

@@ -23,7 +23,7 @@ from aiohttp.typedefs import Handler
 
 from corral.core.clock import wall_ms
 from corral.core.errors import UnavailableError, UsageError
-from corral.core.httpserver import HttpLimits, LimitedRunner
+from corral.core.http.server import HttpLimits, LimitedRunner
 from corral.overview import dismissals, tracing
 from corral.overview.filters import parse_filters
 from corral.overview.lines import lines_of

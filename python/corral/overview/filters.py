@@ -9,8 +9,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from corral.core.diagnosis.listing import NAME_MAX_CHARS, PAGE_MAX, ROW_MAX, Query, State
 from corral.core.errors import UsageError
-from corral.core.listing import NAME_MAX_CHARS, PAGE_MAX, ROW_MAX, Query, State
 from corral.core.text import is_storable
 
 ORIGINS: Final = ("matrix", "schedule", "webhook", "late", "a2a", "redis", "tamq")

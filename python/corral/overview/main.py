@@ -15,7 +15,7 @@ import click
 
 from corral import __version__
 from corral.core.cli import EXIT_INTERRUPTED, EXIT_UNHEALTHY, Output, ProgramGroup, json_option
-from corral.core.listing import PAGE_MAX, State
+from corral.core.diagnosis.listing import PAGE_MAX, State
 from corral.overview import ANSWER_S, backup_commands
 from corral.overview.dismissals import locate_file
 from corral.overview.filters import ORIGINS, PAGE_DEFAULT, parse_filters

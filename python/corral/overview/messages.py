@@ -15,7 +15,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core.listing import Query, Row, State
+from corral.core.diagnosis.listing import Query, Row, State
 from corral.core.text import printable
 from corral.overview.dismissals import Dismissed, read_dismissed
 from corral.overview.filters import make_cursor

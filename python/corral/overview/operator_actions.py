@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from corral import programs
 from corral.core.clock import wall_ms
+from corral.core.diagnosis.listing import Query
 from corral.core.errors import UnavailableError, UsageError
-from corral.core.listing import Query
 from corral.overview import dismissals, public, units
 from corral.overview.filters import parse_filters
 from corral.overview.lines import Line

@@ -1,6 +1,6 @@
 """Keep one process of each service's program, and send it read-only commands.
 
-The other end is `corral.core.queries`. A process ends when its standard input is closed.
+The other end is `corral.core.diagnosis.queries`. A process ends when its standard input is closed.
 """
 
 import asyncio

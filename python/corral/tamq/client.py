@@ -16,7 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core import sandbox
+from corral.core.system import sandbox
 from corral.tamq import host_config
 from corral.tamq.errors import InvalidRequestError, UnavailableTamqError
 from corral.tamq.protocol import frames

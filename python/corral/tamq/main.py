@@ -8,8 +8,8 @@ import click
 
 from corral import __version__
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
-from corral.core.findings import MARKS
-from corral.core.queries import add_query_commands
+from corral.core.diagnosis.findings import MARKS
+from corral.core.diagnosis.queries import add_query_commands
 from corral.tamq import host_config
 from corral.tamq.cli import agents, messages, screen, sessions, status
 from corral.tamq.cli.connect import Target, client_command
@@ -144,9 +144,9 @@ def check_config(output: Output, file: Path) -> None:
     """
     import os
 
-    from corral.core import sockets
     from corral.core.errors import ConfigError
     from corral.core.settings import load
+    from corral.core.system import sockets
     from corral.tamq.delivery.open_terminal import Sessions
     from corral.tamq.settings import TamqSettings
 

@@ -7,7 +7,7 @@ import pytest
 from mcp import ClientSession, StdioServerParameters
 from mcp.client.stdio import stdio_client
 
-from corral.core.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX
+from corral.core.wire.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX
 from corral.cowboy.runner.acp.schedule_server import respond
 from corral.cowboy.runner.acp.schedule_tool import ScheduleTool
 from corral.cowboy.runner.directories import Channel

@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from corral.core import sockets
+from corral.core.system import sockets
 from corral.gateway.domain import Answer, Delivery, Limits, State
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway

@@ -11,10 +11,10 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
-from corral.core import sockets
-from corral.core.a2a import CHAT_URI, COST_KEY, TURN_TIMEOUT_URI
 from corral.core.ids import digest
 from corral.core.sqlite import SqliteWriter
+from corral.core.system import sockets
+from corral.core.wire.a2a import CHAT_URI, COST_KEY, TURN_TIMEOUT_URI
 from corral.gateway import attachments, domain, expiry, relay, store, wire
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from corral.core.a2a import LATE_OUTPUT_URI
+from corral.core.wire.a2a import LATE_OUTPUT_URI
 from corral.gateway import relay
 from tests.contract.gateway.test_conversations import NUMBERS, ends, serving, status_text
 

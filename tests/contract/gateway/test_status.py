@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from corral.core.clock import wall_ms
-from corral.core.listing import STALLED_MS, Query
+from corral.core.diagnosis.listing import STALLED_MS, Query
 from corral.gateway import status
 from corral.gateway.domain import Send
 from corral.gateway.service import Gateway

@@ -11,9 +11,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from corral.core import sockets
-from corral.core.a2a import IDEMPOTENT_URI
 from corral.core.errors import GuardError, StorageError
+from corral.core.system import sockets
+from corral.core.wire.a2a import IDEMPOTENT_URI
 from corral.gateway.domain import Limits, Send, State, Task
 from corral.gateway.errors import TaskNotCancelableError
 from corral.gateway.server import Server, listening

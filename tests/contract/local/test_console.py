@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from corral.core.clock import wall_ms
-from corral.core.listing import OVERDUE_MS, Query
+from corral.core.diagnosis.listing import OVERDUE_MS, Query
 from corral.local.agents.scripted import prompt_for
 from corral.local.servers.wait import until
 from corral.local.stack.cowboy import RUNNER

@@ -11,8 +11,8 @@ from urllib.parse import quote
 
 import pytest
 
-from corral.core import redis_files
 from corral.core.errors import UnavailableError
+from corral.core.redis import append_only
 from corral.local.servers import postgres, redis_data
 from corral.local.servers.redis import RedisServer, find_servers
 from corral.local.servers.supervisor import left_behind
@@ -96,10 +96,10 @@ def test_only_trailing_zeros_are_removed_and_a_copy_is_kept(reachable, torn):
     kind = next(iter(find_servers()))
     folder = write_redis_data(reachable, kind)
     (file,) = folder.glob("*.incr.aof")
-    assert not redis_files.strip_trailing_zeros(folder)
+    assert not append_only.strip_trailing_zeros(folder)
     whole = file.read_bytes() + torn
     file.write_bytes(whole + bytes(200_000))
-    assert redis_files.strip_trailing_zeros(folder)
+    assert append_only.strip_trailing_zeros(folder)
     assert file.read_bytes() == whole
     assert [copy.read_bytes() for copy in reachable.glob("*.damaged-*")] == [whole + bytes(200_000)]
     with RedisServer(reachable, find_servers()[kind]) as server, server.client() as client:

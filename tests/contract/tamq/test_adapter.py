@@ -191,7 +191,7 @@ def test_the_adapter_imports_nothing_of_the_server() -> None:
         "corral.core",
         "corral.core.errors",
         "corral.core.files",
-        "corral.core.sandbox",
+        "corral.core.system.sandbox",
         "corral.renamed",
         "corral.tamq",
         "corral.tamq.adapter",

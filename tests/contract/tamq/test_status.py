@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from corral.core.listing import OVERDUE_MS, Query
+from corral.core.diagnosis.listing import OVERDUE_MS, Query
 from corral.tamq.cli import status
 from corral.tamq.cli.connect import Target
 from corral.tamq.protocol import frames

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta
 
 from corral.bridge.alerts import rules
-from corral.core.findings import fault
+from corral.core.diagnosis.findings import fault
 
 AFTER = timedelta(seconds=60)
 START = datetime(2026, 1, 1, tzinfo=UTC)

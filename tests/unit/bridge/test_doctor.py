@@ -15,8 +15,8 @@ from corral.bridge.doctor.checks import (
     check_sharing,
 )
 from corral.bridge.errors import LedgerError
+from corral.core.diagnosis.findings import Finding, Level, fault
 from corral.core.errors import CorralError, ForeignDatabaseError
-from corral.core.findings import Finding, Level, fault
 
 WELL = LedgerFacts(workers_alive=1)
 SENDER = "@bridge:corral.test"

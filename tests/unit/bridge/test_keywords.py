@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from corral.bridge import keywords
-from corral.core import decisions
+from corral.core.wire import decisions
 from corral.cowboy.runner.acp.approvals import Permission
 from corral.cowboy.runner.acp.choices import Choice
 

@@ -3,13 +3,13 @@
 import pytest
 
 from corral.bridge.ledger.primary import hosts_of
-from corral.core import redisurl
 from corral.core.errors import ConfigError
-from corral.core.redis_settings import RedisSettings
+from corral.core.redis import urls
+from corral.core.redis.settings import RedisSettings
 
 
 def test_a_sentinel_url():
-    found = redisurl.parse("rediss+sentinel://a, [::1]:5000/main/2")
+    found = urls.parse("rediss+sentinel://a, [::1]:5000/main/2")
     assert found.sentinels == (("a", 26379), ("::1", 5000))
     assert (found.service, found.database, found.tls) == ("main", 2, True)
 
@@ -19,7 +19,7 @@ def test_a_sentinel_url():
 )
 def test_an_invalid_sentinel_url_is_not_quoted(rest):
     with pytest.raises(ValueError, match=r"must|is not") as caught:
-        redisurl.parse(f"redis+sentinel://{rest}")
+        urls.parse(f"redis+sentinel://{rest}")
     assert "hush" not in str(caught.value)
 
 

@@ -6,7 +6,7 @@ import contextlib
 import pytest
 from aiohttp import web
 
-from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
+from corral.core.http.server import BodyError, BodyReader, HttpLimits, LimitedRunner
 from corral.local.servers.wait import until_true
 
 BODY_MAX = 1000

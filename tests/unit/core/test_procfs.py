@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from corral.core import procfs
+from corral.core.system import procfs
 
 
 def test_a_process_is_watched_and_killed_without_the_standard_library(monkeypatch):

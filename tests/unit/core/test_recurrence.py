@@ -9,7 +9,7 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from corral.core.recurrence import Recurrence, RecurrenceError, find_zone, parse_when
+from corral.core.times.recurrence import Recurrence, RecurrenceError, find_zone, parse_when
 
 BERLIN = "Europe/Berlin"
 NOW = datetime(2026, 3, 27, 11, 0, 0, 200_000, UTC)  # Friday noon in Berlin, before the change

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from corral.core import sockets
 from corral.core.errors import ConfigError, UnavailableError
+from corral.core.system import sockets
 
 
 @pytest.fixture

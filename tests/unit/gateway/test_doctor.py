@@ -5,8 +5,8 @@ import re
 
 import pytest
 
+from corral.core.diagnosis.findings import Finding, Level
 from corral.core.errors import ForeignDatabaseError, StorageError
-from corral.core.findings import Finding, Level
 from corral.gateway.doctor import checks
 from corral.gateway.doctor.checks import RedisFacts, SecretFacts, ServiceFacts, TaskFacts
 from corral.gateway.domain import Limits

@@ -19,8 +19,8 @@ from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.a2a.target import Target
 from corral.bridge.ports import AuthFailed, Refused, Task, TaskGone, TaskView, Unreachable
-from corral.core.a2a import IDEMPOTENT_URI
 from corral.core.clock import Clock, SystemClock
+from corral.core.wire.a2a import IDEMPOTENT_URI
 
 LIST_PAGES_MAX: Final = 20
 COST_WAIT_S: Final = 4.5  # an ACP agent has three seconds to stop, and one to report

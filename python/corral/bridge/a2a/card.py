@@ -15,9 +15,9 @@ from corral.bridge.a2a.address import WELL_KNOWN_PATHS as WELL_KNOWN_PATHS  # no
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError, iter_objects
 from corral.bridge.matrix.fields import as_dict, as_list
-from corral.core import a2a
-from corral.core.schedule_requests import CONTEXT_KEY
 from corral.core.text import storable
+from corral.core.wire import a2a
+from corral.core.wire.schedule_requests import CONTEXT_KEY
 
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
 BINDING: Final = "JSONRPC"

@@ -14,8 +14,8 @@ from corral.bridge.a2a.errors import Fault, Kind
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.a2a.target import LOOPBACK, Address, Target
-from corral.core import findings
 from corral.core.clock import SystemClock
+from corral.core.diagnosis import findings
 from corral.core.errors import ConfigError
 
 _error = partial(findings.fault, "card")  # messages will fail

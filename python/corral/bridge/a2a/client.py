@@ -20,9 +20,10 @@ from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.responses import BadResponseError, RpcError
 from corral.bridge.a2a.target import Address, Target
 from corral.bridge.a2a.transport import CallLimits, NoResponse, Response, Transport
-from corral.core import a2a, logs
+from corral.core import logs
 from corral.core.clock import Clock
 from corral.core.ids import new_uuid
+from corral.core.wire import a2a
 
 CARD_FRESH_S: Final = 300.0
 CARD_MAX_BYTES: Final = 1024 * 1024

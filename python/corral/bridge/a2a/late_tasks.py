@@ -9,8 +9,8 @@ from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.ports import LateTask
-from corral.core import a2a
 from corral.core.text import has_control, is_storable
+from corral.core.wire import a2a
 
 PAGE_SIZE: Final = 50
 WAIT_S: Final = 20

@@ -7,10 +7,10 @@ from enum import StrEnum
 from typing import Any, Final
 
 from corral.bridge.ports import Artifact, Submission
-from corral.core import a2a
-from corral.core.a2a import IN_REPLY_TO_KEY
-from corral.core.schedule_requests import CONTEXT_KEY
 from corral.core.text import storable
+from corral.core.wire import a2a
+from corral.core.wire.a2a import IN_REPLY_TO_KEY
+from corral.core.wire.schedule_requests import CONTEXT_KEY
 
 OUTPUT_MODES: Final = ("text/plain", "text/markdown", "application/json", "image/*", "*/*")
 LIST_PAGE_SIZE: Final = 100  # the most that 1.0 allows

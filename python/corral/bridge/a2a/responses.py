@@ -15,8 +15,8 @@ from typing import Any, Final
 from corral.bridge.a2a import chunks, content
 from corral.bridge.a2a.chunks import Joining, Piece
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
-from corral.core import a2a, decisions
 from corral.core.text import has_control, storable, without_control
+from corral.core.wire import a2a, decisions
 
 ID_MAX_CHARS: Final = 512
 NAME_MAX_CHARS: Final = 255

@@ -6,8 +6,8 @@ from typing import Any, Final
 from corral.bridge.account.problems import ADVICE, SHARED
 from corral.bridge.ledger.database import Target, connection, faults_named
 from corral.bridge.settings import BridgeSettings
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, fault, ok, warning
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/accounts.sql")

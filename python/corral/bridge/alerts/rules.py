@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
-from corral.core.findings import Finding
+from corral.core.diagnosis.findings import Finding
 
 PASSING: Final = frozenset({"requests_stuck", "homeserver_unreachable"})
 BACKOFF_FACTOR: Final = 4

@@ -22,7 +22,7 @@ from corral.bridge.ports import AuthFailed, Unreachable
 from corral.bridge.settings import BridgeSettings
 from corral.core import logs
 from corral.core.crashpoints import crashpoint, register
-from corral.core.findings import Finding, fault
+from corral.core.diagnosis.findings import Finding, fault
 from corral.core.ids import new_uuid
 
 WRITTEN: Final = register("alerts.message.written", "an alert is written, but not committed")

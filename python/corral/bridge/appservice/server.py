@@ -57,7 +57,7 @@ from corral.bridge.incoming import (
 from corral.bridge.limits import Policy
 from corral.core import logs
 from corral.core.errors import CorralError
-from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
+from corral.core.http.server import BodyError, BodyReader, HttpLimits, LimitedRunner
 from corral.core.metrics import Metrics
 
 TXN_ID_MAX_BYTES: Final = 255

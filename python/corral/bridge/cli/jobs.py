@@ -10,7 +10,7 @@ from corral.bridge.errors import NoSuchJobError
 from corral.core.cli import Output, json_option
 
 if TYPE_CHECKING:
-    from corral.core.listing import Query
+    from corral.core.diagnosis.listing import Query
 
 LIST_MAX: Final = 1_000
 SHORT: Final = ("job_id", "state", "reason", "ghost", "room_id")

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, fault, ok, warning
 
 if TYPE_CHECKING:
     from corral.bridge.a2a.card_checks import Examination

@@ -38,8 +38,8 @@ from corral.bridge.matrix.sync import News
 from corral.bridge.ports import Forbidden, Limited, Problem
 from corral.bridge.scheduler.doctor import diagnose_schedules
 from corral.bridge.settings import BridgeSettings
+from corral.core.diagnosis.findings import Finding, Level
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, Level
 from corral.core.ids import new_uuid
 
 ROOMS_MAX: Final = 20

@@ -11,9 +11,9 @@ from corral.bridge.doctor.collect_ledger import read_facts
 from corral.bridge.faults import check_health
 from corral.bridge.ledger.database import Target, check, connection, faults_named
 from corral.bridge.settings import BridgeSettings
-from corral.core import probe
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, fault, ok, warning
+from corral.core.http import probe
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/operator.sql")

@@ -15,8 +15,8 @@ from corral.bridge.ports import Forbidden
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.deliveries import Result, load_hook
 from corral.bridge.webhooks.store import list_hooks
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import ConfigError
-from corral.core.findings import Finding, fault, ok, warning
 
 RECENT_S: Final = 86_400.0
 _SIGNATURE_HINT: Final = "check the sender's secret, and that `auth` matches the sender"

@@ -14,8 +14,8 @@ from corral.bridge.encryption.store import SQL, KeyStore
 from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.matrix.api import REQUEST_ERRORS, error_code
 from corral.bridge.settings import BridgeSettings
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, fault, ok, warning
 from corral.core.text import printable
 
 CHANGE_REPORTED_FOR: Final = timedelta(days=7)

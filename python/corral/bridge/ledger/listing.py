@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.room_names import add_room_names
-from corral.core.listing import FAILURE_SHOWN_MS, OVERDUE_MS, ROW_MAX, STALLED_MS, Query
+from corral.core.diagnosis.listing import FAILURE_SHOWN_MS, OVERDUE_MS, ROW_MAX, STALLED_MS, Query
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/listing.sql")

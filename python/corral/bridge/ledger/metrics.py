@@ -10,7 +10,7 @@ from corral.bridge.domain import OPEN, Reason, State
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import Job
-from corral.core import health
+from corral.core.diagnosis import health
 from corral.core.metrics import Metrics
 from corral.core.sqlfiles import load_sql
 

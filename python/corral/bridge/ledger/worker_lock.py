@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Target, close, connect, faults_named
-from corral.core import logs, procfs
+from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.ids import new_uuid
 from corral.core.sqlfiles import load_sql
+from corral.core.system import procfs
 
 if TYPE_CHECKING:
     import asyncpg

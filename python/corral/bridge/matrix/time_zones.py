@@ -5,7 +5,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Final
 
-from corral.core.recurrence import RecurrenceError, find_zone
+from corral.core.times.recurrence import RecurrenceError, find_zone
 
 if TYPE_CHECKING:  # mautrix is slow to import
     from corral.bridge.matrix.client import MatrixRooms

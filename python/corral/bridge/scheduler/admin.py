@@ -9,7 +9,7 @@ from corral.bridge.schedules.schedule import Schedule
 from corral.bridge.schedules.store import SQL, ScheduleError
 from corral.core import logs
 from corral.core.errors import UsageError
-from corral.core.recurrence import Recurrence
+from corral.core.times.recurrence import Recurrence
 
 _log = logs.get("bridge.audit")
 

@@ -19,8 +19,8 @@ from corral.bridge.schedules import store, texts
 from corral.bridge.schedules.budget_warning import warn_of_budget
 from corral.bridge.schedules.schedule import Schedule, Source
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
-from corral.core.recurrence import Recurrence, RecurrenceError, parse_whole
-from corral.core.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX, Context, Listed
+from corral.core.times.recurrence import Recurrence, RecurrenceError, parse_whole
+from corral.core.wire.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX, Context, Listed
 
 LISTED_TEXT_MAX_CHARS: Final = 200
 

@@ -16,8 +16,8 @@ from corral.bridge.schedules.store import SQL
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.ids import digest
-from corral.core.recurrence import parse_whole
 from corral.core.text import storable
+from corral.core.times.recurrence import parse_whole
 
 _log = logs.get("bridge.schedules")
 

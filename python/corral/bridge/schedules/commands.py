@@ -13,8 +13,8 @@ from corral.bridge.schedules import store, texts
 from corral.bridge.schedules.budget_warning import warn_of_budget
 from corral.bridge.schedules.schedule import Schedule, Source, StopReason
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
-from corral.core.recurrence import AHEAD_MAX, RecurrenceError, parse_when
-from corral.core.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
+from corral.core.times.recurrence import AHEAD_MAX, RecurrenceError, parse_when
+from corral.core.wire.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 
 COMMAND: Final = re.compile(r"!(schedules|schedule|unschedule)(?:\s+|\Z)", re.IGNORECASE)
 _VERB: Final = re.compile(r"(?:(pause|resume|quiet|list|help)(?:\s+|\Z))?", re.IGNORECASE)

@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from corral.bridge.domain import BUDGET_REASONS, Reason, ScheduleLimits
-from corral.core.recurrence import Recurrence
+from corral.core.times.recurrence import Recurrence
 
 RETENTION: Final = timedelta(days=30)  # of skips, and of schedules that are paused or have ended
 OPERATOR: Final = "operator"  # in `paused_by`

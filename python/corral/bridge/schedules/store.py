@@ -12,10 +12,10 @@ from corral.bridge.domain import ScheduleLimits
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.schedules.schedule import OPERATOR, Schedule, ScheduleState, Source, StopReason
 from corral.core.ids import hex_id
-from corral.core.recurrence import Recurrence
-from corral.core.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
+from corral.core.times.recurrence import Recurrence
+from corral.core.wire.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 
 SQL: Final = load_sql("corral.bridge", "sql/schedules.sql")
 _INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")

@@ -14,7 +14,7 @@ from corral.bridge.schedules.schedule import (
     Source,
     StopReason,
 )
-from corral.core.recurrence import FORMS
+from corral.core.times.recurrence import FORMS
 
 LISTED_MAX: Final = 50
 EXCERPT_MAX_CHARS: Final = 80

@@ -1,5 +1,5 @@
 -- Jobs as rows of `corral messages`. A query is `matching`, then one of the other statements.
--- See corral.core.listing.
+-- See corral.core.diagnosis.listing.
 
 -- name: matching
 -- $1 state, $2 origin, $3 sender, $4 room, $5 agent, $6 attention, $7 only open jobs, $8 since,

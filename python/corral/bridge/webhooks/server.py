@@ -23,11 +23,12 @@ from corral.bridge.webhooks import crashpoints, signatures
 from corral.bridge.webhooks.deliveries import Delivery, Hook, Result, load_hook
 from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.store import SQL, Receipt, store_delivery
-from corral.core import logs, sockets
+from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import ConfigError, UnavailableError
-from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
+from corral.core.http.server import BodyError, BodyReader, HttpLimits, LimitedRunner
 from corral.core.metrics import Metrics
+from corral.core.system import sockets
 
 if TYPE_CHECKING:
     from prometheus_client import Counter

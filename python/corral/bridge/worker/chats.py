@@ -8,8 +8,8 @@ from corral.bridge.context_keys import ContextKey
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.directory import Room
 from corral.bridge.worker.homeserver import Homeserver
-from corral.core.chats import Chat
 from corral.core.ids import hex_id
+from corral.core.wire.chats import Chat
 
 LOOKUP_TIMEOUT_S: Final = 3.0
 ADMIN_POWER_LEVEL: Final = 100  # what clients call "Admin"

@@ -19,8 +19,8 @@ from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
 from corral.bridge.worker.chats import describe_chat
 from corral.bridge.worker.homeserver import Homeserver
-from corral.core.chats import Chat
 from corral.core.crashpoints import crashpoint
+from corral.core.wire.chats import Chat
 
 AVAILABLE_S: Final = 60.0  # a peer counts as available for this long after a response
 AUTH_FAILURE_TTL_S: Final = 60.0  # an auth failure expires this long after its backoff ends

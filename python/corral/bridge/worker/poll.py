@@ -13,8 +13,8 @@ from corral.bridge.worker.progress import Progress
 from corral.bridge.worker.questions import Verdict
 from corral.bridge.worker.send_event import Undeliverable
 from corral.bridge.worker.subscription import Subscription
-from corral.core import a2a
 from corral.core.crashpoints import crashpoint
+from corral.core.wire import a2a
 
 POLL_MIN_S: Final = 0.005
 UNSUBSCRIBED_POLL_MAX_S: Final = 1.0

@@ -16,9 +16,10 @@ from corral.bridge.ledger.lease import failure_details
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.worker import blocking, budget_check, merge, preflight
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
-from corral.core import a2a, health
 from corral.core.crashpoints import crashpoint
+from corral.core.diagnosis import health
 from corral.core.text import without_control
+from corral.core.wire import a2a
 
 CANCEL_TIMEOUT_S: Final = 5.0  # timeout of a best-effort cancellation
 CAUSE_MAX_CHARS: Final = 300

@@ -15,7 +15,7 @@ from corral.cowboy.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from corral.core.findings import Finding
+    from corral.core.diagnosis.findings import Finding
 
 
 @click.command()
@@ -59,8 +59,8 @@ def doctor(output: Output, agent: str | None, probe_acl: Path | None, show_all: 
 
 
 def _diagnose_agent(agent: str, secrets: Path | None) -> "Sequence[Finding]":
+    from corral.core.diagnosis.findings import absent, unknown
     from corral.core.errors import CorralError
-    from corral.core.findings import absent, unknown
     from corral.cowboy.doctor import acl_probe
     from corral.cowboy.doctor.checks import diagnose
     from corral.cowboy.doctor.collect import collect_facts

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
-from corral.core.findings import Finding, Result, is_healthy
+from corral.core.diagnosis.findings import Finding, Result, is_healthy
 from corral.cowboy.cli import tables
 
 GREEN: Final = frozenset({Result.OK, Result.ABSENT})

@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from corral.core.errors import UnavailableError, UsageError
-from corral.core.sandbox import SandboxError
+from corral.core.system.sandbox import SandboxError
 from corral.cowboy.cli.common import COMMAND_TIMEOUT_S, Output, json_option, settings_of_host
 
 PAUSE_S: Final = 0.3

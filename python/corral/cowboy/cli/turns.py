@@ -20,7 +20,7 @@ from corral.cowboy.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from corral.core.listing import Query
+    from corral.core.diagnosis.listing import Query
 
 LISTING_TIMEOUT_S: Final = 5.0
 

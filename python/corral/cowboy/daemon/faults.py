@@ -7,9 +7,9 @@ import sqlite3
 from itertools import takewhile
 from typing import Final
 
-from corral.core import health
+from corral.core.diagnosis import health
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
-from corral.core.findings import Finding
 from corral.core.sqlfiles import load_sql
 from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import NOTICES, Outcome

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from corral.core import listing
+from corral.core.diagnosis import listing
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader, load_sql
 from corral.cowboy.daemon.control_handlers import ControlHandlers, describe_turn

@@ -7,14 +7,15 @@ import time
 from contextlib import nullcontext
 from pathlib import Path
 
-from corral.core import logs, sockets
-from corral.core.allocator import release_large_blocks
+from corral.core import logs
 from corral.core.clock import SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError
-from corral.core.garbage import limit_collections
 from corral.core.notify import Notifier
 from corral.core.sqlite import SqliteWriter, migrations
+from corral.core.system import sockets
+from corral.core.system.allocator import release_large_blocks
+from corral.core.system.garbage import limit_collections
 from corral.cowboy import crashpoints
 from corral.cowboy.control_socket import ControlServer
 from corral.cowboy.daemon.control_handlers import ControlHandlers

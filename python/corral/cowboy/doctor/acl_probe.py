@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from corral.core import files
+from corral.core.diagnosis.findings import Finding, failed, ok, unknown
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, failed, ok, unknown
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.settings import CowboySettings, RedisEndpoint, agent_username
 from corral.cowboy.streams.admin import is_absence, open_wire

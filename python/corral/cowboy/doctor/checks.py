@@ -6,7 +6,7 @@ A check that could not run is `unknown`, never `ok`. Every problem comes with a 
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from corral.core.findings import Finding, absent, failed, fault, ok, unknown, warning
+from corral.core.diagnosis.findings import Finding, absent, failed, fault, ok, unknown, warning
 from corral.cowboy.doctor import storage
 from corral.cowboy.doctor.facts import Examined, StreamFacts
 from corral.cowboy.domain import pack_id

@@ -10,7 +10,7 @@ import stat
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from corral.core.findings import Finding, warning
+from corral.core.diagnosis.findings import Finding, warning
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT
 

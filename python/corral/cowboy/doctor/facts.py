@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from corral.core import findings
+from corral.core.diagnosis import findings
 
 
 @dataclass(frozen=True, slots=True)

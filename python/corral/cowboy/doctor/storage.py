@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from corral.core.findings import Finding, fault, ok, warning
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 
 MEMORY_USED_MAX: Final = 0.9  # of maxmemory
 _MIB: Final = 1024 * 1024

@@ -10,7 +10,7 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError
-from corral.core.redis import ClusterError
+from corral.core.redis.connection import ClusterError
 from corral.cowboy import crashpoints
 from corral.cowboy.domain import ZERO_ID, Entry
 from corral.cowboy.engine import rollback

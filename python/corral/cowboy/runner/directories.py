@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from corral.core import chats
+from corral.core.wire import chats
 from corral.cowboy.attachments import COUNT_MAX, Attachment, AttachmentError
 from corral.cowboy.runner.plan import session_uuid
 

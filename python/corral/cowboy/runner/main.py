@@ -14,9 +14,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from corral.core import logs, sockets
+from corral.core import logs
 from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
+from corral.core.system import sockets
 from corral.cowboy.runner import protocol
 from corral.cowboy.runner.active_runs import RunTable
 from corral.cowboy.runner.plan import Plan

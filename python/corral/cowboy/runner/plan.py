@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from corral.core import chats
 from corral.core.ids import digest
+from corral.core.wire import chats
 from corral.cowboy.attachments import FIELD_MAX_BYTES
 from corral.cowboy.runner.protocol import PrepareRequest
 

@@ -138,7 +138,7 @@ class PrepareRequest:
     attachments: bytes | None = None
     approval: bytes | None = None
     thread: bytes | None = None
-    chat: bytes | None = None  # see `core.chats`
+    chat: bytes | None = None  # see `core.wire.chats`
 
 
 @dataclass(frozen=True, slots=True)

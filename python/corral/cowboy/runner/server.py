@@ -10,8 +10,9 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import cast
 
-from corral.core import logs, sockets
+from corral.core import logs
 from corral.core.errors import UnavailableError
+from corral.core.system import sockets
 from corral.cowboy.runner import protocol
 from corral.cowboy.runner.active_runs import RunRequest
 from corral.cowboy.runner.frames import FrameError, FrameSplitter

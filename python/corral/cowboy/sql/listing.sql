@@ -1,4 +1,4 @@
--- Turns as rows of `corral messages`. See corral.core.listing.
+-- Turns as rows of `corral messages`. See corral.core.diagnosis.listing.
 
 -- name: requests
 -- The gateway gives an entry 32 hex digits as its thread and as its message id. Late output, of

@@ -8,7 +8,7 @@ from urllib.parse import unquote, urlsplit, urlunsplit
 
 from corral.core import files
 from corral.core.errors import ConfigError, UnavailableError
-from corral.core.redis_settings import RedisSettings
+from corral.core.redis.settings import RedisSettings
 from corral.core.settings import load
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
 from corral.cowboy.streams import netns

@@ -24,8 +24,8 @@ from redis.exceptions import (
 from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
-from corral.core import redis
 from corral.core.errors import CorralError
+from corral.core.redis import connection as redis
 from corral.cowboy.settings import RedisEndpoint
 
 Reply = Any

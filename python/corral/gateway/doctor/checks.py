@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, fault, ok, warning
 from corral.gateway.domain import Limits
 
 FULL_WARN_SHARE: Final = 0.8

@@ -15,8 +15,8 @@ from redis.exceptions import (
     ResponseError,
 )
 
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError
-from corral.core.findings import Finding
 from corral.gateway import tokens
 from corral.gateway.doctor.checks import (
     RedisFacts,

@@ -1,4 +1,4 @@
--- Tasks as rows of `corral messages`. See corral.core.listing.
+-- Tasks as rows of `corral messages`. See corral.core.diagnosis.listing.
 
 -- name: requests
 WITH requests AS (

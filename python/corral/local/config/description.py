@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import ConfigError
-from corral.core.recurrence import find_local_zone
 from corral.core.settings import load
+from corral.core.times.recurrence import find_local_zone
 from corral.cowboy.config import is_name
 from corral.gateway.settings import GatewaySettings
 from corral.local.config import accounts, agents

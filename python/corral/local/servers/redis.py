@@ -25,9 +25,9 @@ from pathlib import Path
 
 import redis
 
-from corral.core import sockets
 from corral.core.errors import UnavailableError
 from corral.core.files import sync_folder
+from corral.core.system import sockets
 from corral.local import hints
 from corral.local.servers import wait
 from corral.local.servers.process import ServerProcess

@@ -14,8 +14,8 @@ from redis.backoff import NoBackoff
 from redis.maint_notifications import MaintNotificationsConfig
 from redis.retry import Retry
 
-from corral.core import redis as connector
-from corral.core.redisurl import RedisEndpoint
+from corral.core.redis import connection as connector
+from corral.core.redis.urls import RedisEndpoint
 
 ANSWER_TIMEOUT_S = 5.0
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from corral.core import redis_files
 from corral.core.errors import UnavailableError
+from corral.core.redis import append_only
 from corral.local import hints
 from corral.local.servers.redis import Installed, find_server, list_installed
 
@@ -52,7 +52,7 @@ def choose_server(directory: Path, kind: str | None = None) -> tuple[str, Path]:
 
 def read_writer(folder: Path) -> Writer | None:
     """Return None if there is no snapshot. Every server reads the rest of the files."""
-    for path in redis_files.list_files(folder, redis_files.BASE):
+    for path in append_only.list_files(folder, append_only.BASE):
         with path.open("rb") as file:
             if header := _HEADER.match(file.read(_HEADER_BYTES)):
                 return Writer(header[2].decode(), (int(header[3]), int(header[4])), int(header[1]))

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from corral.core import procfs
 from corral.core.errors import UnavailableError
+from corral.core.system import procfs
 from corral.local.servers import wait
 from corral.local.servers.tether import tethered
 

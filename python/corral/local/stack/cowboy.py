@@ -18,7 +18,7 @@ import redis
 import redis.asyncio
 
 from corral.core.errors import UnavailableError
-from corral.core.redis_files import strip_trailing_zeros
+from corral.core.redis.append_only import strip_trailing_zeros
 from corral.local.checker.evidence import Policy, Seen
 from corral.local.servers import wait
 from corral.local.servers.redis import RedisServer, write_private

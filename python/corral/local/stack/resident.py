@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from corral.core import procfs
 from corral.core.notify import Notifier
+from corral.core.system import procfs
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Child, Service, Supervisor
 from corral.local.stack import lifecycle, log_files

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from corral.core.a2a import IDEMPOTENT_URI, RETENTION_PARAMETER
 from corral.core.clock import wall_ms
+from corral.core.wire.a2a import IDEMPOTENT_URI, RETENTION_PARAMETER
 from corral.local.servers.wait import until_true
 from corral.local.testing import a2a_script as script
 from corral.local.testing.a2a_script import AgentTask

@@ -4,7 +4,7 @@ import stat
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from corral.core import findings
+from corral.core.diagnosis import findings
 from corral.core.errors import CorralError
 from corral.core.settings import load
 from corral.core.text import printable

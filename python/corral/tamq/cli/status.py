@@ -12,7 +12,7 @@ from corral.tamq.cli.connect import Target, client_command
 from corral.tamq.protocol import frames
 
 if TYPE_CHECKING:
-    from corral.core.listing import Query
+    from corral.core.diagnosis.listing import Query
 
 
 @click.command()

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any, Final
 
-from corral.core import listing
 from corral.core.clock import Clock
 from corral.core.crashpoints import crashpoint
+from corral.core.diagnosis import listing
 from corral.core.errors import StorageError, UsageError
 from corral.core.sqlite import SqliteReader, SqliteWriter, load_sql
 from corral.tamq import crashpoints

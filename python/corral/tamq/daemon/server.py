@@ -17,8 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core import logs, sockets
+from corral.core import logs
 from corral.core.errors import CorralError, StorageError
+from corral.core.system import sockets
 from corral.tamq.errors import (
     BusyError,
     InvalidRequestError,

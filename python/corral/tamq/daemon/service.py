@@ -9,11 +9,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from corral.core import logs, sockets
+from corral.core import logs
 from corral.core.clock import SystemClock
 from corral.core.errors import ConfigError, CorralError, StorageError, UnavailableError
-from corral.core.garbage import limit_collections
 from corral.core.notify import Notifier
+from corral.core.system import sockets
+from corral.core.system.garbage import limit_collections
 from corral.tamq.daemon import metrics
 from corral.tamq.daemon.capture import Capture
 from corral.tamq.daemon.handlers import Operations, TerminalCheck

@@ -14,12 +14,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
 
-from corral.core import logs, procfs
+from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.clock import Clock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteWriter
+from corral.core.system import procfs
 from corral.tamq import crashpoints
 from corral.tamq.delivery.schedule import Schedule, ScheduleEntry
 from corral.tamq.domain import StaleError, Times

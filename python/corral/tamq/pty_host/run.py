@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core import logs, procfs, sockets
+from corral.core import logs
 from corral.core.errors import CorralError, UnavailableError, UsageError
+from corral.core.system import procfs, sockets
 from corral.tamq.daemon.server import Server, listen
 from corral.tamq.pty_host.host import Host
 from corral.tamq.pty_host.spawn import Size, Spawned, exit_status, size_of, spawn

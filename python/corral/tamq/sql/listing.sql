@@ -1,4 +1,4 @@
--- Messages as rows of `corral messages`. See corral.core.listing.
+-- Messages as rows of `corral messages`. See corral.core.diagnosis.listing.
 
 -- name: requests
 WITH requests AS (

@@ -10,7 +10,7 @@ import struct
 import termios
 from typing import NamedTuple
 
-from corral.core import procfs
+from corral.core.system import procfs
 from corral.tamq.terminal.base import ProcessId
 
 _NO_LOOK = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})

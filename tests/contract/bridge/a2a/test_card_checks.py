@@ -5,7 +5,7 @@ import pytest
 from corral.bridge.a2a.card_checks import check_agent, check_target
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import Target
-from corral.core.findings import Severity
+from corral.core.diagnosis.findings import Severity
 from tests.contract.bridge.a2a.kit import AGENT, serve_agent
 
 

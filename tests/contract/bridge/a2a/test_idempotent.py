@@ -3,7 +3,7 @@
 import pytest
 
 from corral.bridge.ports import PossiblySent
-from corral.core.a2a import IDEMPOTENT_URI
+from corral.core.wire.a2a import IDEMPOTENT_URI
 from tests.contract.bridge.a2a.kit import AGENT, agents, submission, view
 from tests.harness.a2a.peers import scripted_agent
 from tests.harness.fault_proxy import Fault

@@ -13,8 +13,8 @@ from aiohttp import web
 from yarl import URL
 
 from corral.bridge.settings import BridgeSettings
-from corral.core.a2a import NOTICE_KEY
-from corral.core.decisions import APPROVAL_KEY
+from corral.core.wire.a2a import NOTICE_KEY
+from corral.core.wire.decisions import APPROVAL_KEY
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port

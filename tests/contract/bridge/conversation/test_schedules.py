@@ -4,7 +4,7 @@ import pytest
 
 from corral.bridge import crashpoints
 from corral.core.crashpoints import registered
-from corral.core.schedule_requests import SCHEDULE_KEY
+from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE
 from tests.harness.bridge.nio_person import ok, shown
 

@@ -9,7 +9,7 @@ import pytest_asyncio
 from aiohttp.test_utils import RawTestServer
 
 from corral.bridge.doctor.collect import diagnose
-from corral.core.findings import Level
+from corral.core.diagnosis.findings import Level
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.stack.topology import passable_base
 from tests.contract.bridge.conversation.conftest import alice, bob, direct, group  # noqa: F401

@@ -9,7 +9,7 @@ from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.listing import LEDGER, list_requests
 from corral.bridge.settings import BridgeSettings
 from corral.core.clock import wall_ms
-from corral.core.listing import Query
+from corral.core.diagnosis.listing import Query
 from corral.local.servers.ports import free_port
 from tests.contract.bridge.ledger.kit import ALICE, incoming, mention
 

@@ -15,7 +15,7 @@ from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.loop import RETENTION, SQL, Scheduler
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.core.metrics import Metrics
-from corral.core.schedule_requests import SCHEDULE_KEY
+from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
 from tests.contract.bridge.ledger.test_unprompted import admit, job

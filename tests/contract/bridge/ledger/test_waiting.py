@@ -12,7 +12,7 @@ from corral.bridge.domain import Limits
 from corral.bridge.incoming import Cancel, NoticeKind, RoomNotice
 from corral.bridge.worker import blocking
 from corral.bridge.worker.context import AgentPolicy
-from corral.core import a2a
+from corral.core.wire import a2a
 from corral.cowboy.domain import Outcome
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers.ports import free_port

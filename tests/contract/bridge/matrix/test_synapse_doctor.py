@@ -14,7 +14,7 @@ from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target, connection
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.settings import BridgeSettings
-from corral.core.findings import Level
+from corral.core.diagnosis.findings import Level
 from corral.core.settings import load
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers import wait

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from corral.bridge.a2a import card as cards
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError
-from corral.core import a2a
+from corral.core.wire import a2a
 
 LEAVES = st.none() | st.booleans() | st.integers() | st.text(max_size=5)
 KEYS = st.sampled_from([

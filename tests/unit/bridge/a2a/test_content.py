@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from corral.bridge.a2a import card, card_checks, content, responses
 from corral.bridge.a2a.chunks import Joining
 from corral.bridge.a2a.target import Target
-from corral.core import a2a
+from corral.core.wire import a2a
 
 CHUNKS = ("The cap", "ital is", " Par", "is.")
 WHOLE = "The capital is Paris."

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from corral.core.findings import Result, is_healthy
+from corral.core.diagnosis.findings import Result, is_healthy
 from corral.cowboy.doctor import checks as diagnosis
 from corral.cowboy.doctor.checks import (
     ANOMALIES,

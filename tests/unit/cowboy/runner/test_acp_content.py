@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from markdown_it import MarkdownIt
 
-from corral.core import decisions
+from corral.core.wire import decisions
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import approvals, content
 from corral.cowboy.runner.acp.choices import Choice

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from corral.core import sockets
 from corral.core.errors import UnavailableError
+from corral.core.system import sockets
 from corral.cowboy.runner import main, protocol, server
 from corral.cowboy.runner.active_runs import RunRequest
 from corral.cowboy.runner.protocol import Event, Hello, Query, Rejected, RunPhase, RunState, Welcome

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from corral.core.decisions import ALWAYS, NO, YES, split_words
+from corral.core.wire.decisions import ALWAYS, NO, YES, split_words
 from corral.cowboy.attachments import Attachment
 from corral.cowboy.runner.acp import tool_calls
 from corral.cowboy.runner.acp.choices import Choice, find_choice, format_choices

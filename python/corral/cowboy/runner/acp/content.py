@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from corral.core import chats
-from corral.core.quiet import QUIET_REPLY, is_quiet_word
-from corral.core.schedule_requests import SCHEDULE_KEY
+from corral.core.wire import chats
+from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
+from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
 from corral.cowboy.redaction import WITHHELD, Secrets
 from corral.cowboy.runner.acp.approvals import as_list, as_object, close_fence
 from corral.cowboy.runner.acp.choices import escape

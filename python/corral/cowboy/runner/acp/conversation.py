@@ -8,10 +8,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Literal
 
-from corral.core import chats, logs
+from corral.core import logs
 from corral.core.crashpoints import crashpoint
-from corral.core.decisions import FORM_SUFFIX
-from corral.core.quiet import QUIET_REPLY
+from corral.core.wire import chats
+from corral.core.wire.decisions import FORM_SUFFIX
+from corral.cowboy.quiet import QUIET_REPLY
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import (
     approvals,

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.clock import mono_s
-from corral.core.quiet import QUIET_REPLY
 from corral.cowboy.late import RateLimit, Route
+from corral.cowboy.quiet import QUIET_REPLY
 from corral.cowboy.runner.acp.approvals import as_object
 from corral.cowboy.runner.acp.background import Background, ProcessKey
 from corral.cowboy.runner.acp.content import Transcript

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral import __version__
-from corral.core.recurrence import FORMS, ONCE, Recurrence, parse_whole
-from corral.core.schedule_requests import (
+from corral.core.times.recurrence import FORMS, ONCE, Recurrence, parse_whole
+from corral.core.wire.schedule_requests import (
     CONTEXT_SUFFIX,
     SCHEDULE_PROMPT_MAX_BYTES,
     SCHEDULE_REQUESTS_MAX,

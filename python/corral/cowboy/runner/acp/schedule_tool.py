@@ -8,7 +8,7 @@ import sys
 from dataclasses import replace
 from typing import Final
 
-from corral.core.schedule_requests import CONTEXT_KEY, CONTEXT_SUFFIX
+from corral.core.wire.schedule_requests import CONTEXT_KEY, CONTEXT_SUFFIX
 from corral.cowboy import attachments
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.protocol import PrepareRequest

@@ -4,8 +4,8 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from corral.core import chats
 from corral.core.crashpoints import crashpoint
+from corral.core.wire import chats
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.choices import escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError

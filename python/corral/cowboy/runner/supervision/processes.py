@@ -7,7 +7,7 @@ import re
 import signal
 from typing import NamedTuple
 
-from corral.core import procfs
+from corral.core.system import procfs
 from corral.cowboy.runner.plan import TOKEN_VARIABLE
 
 _READ_BYTES = 128 * 1024

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
-from corral.core import procfs
+from corral.core.system import procfs
 from corral.cowboy.runner.supervision import cgroup as cgroups
 from corral.cowboy.runner.supervision import processes
 

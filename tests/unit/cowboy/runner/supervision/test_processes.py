@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from corral.core import procfs
+from corral.core.system import procfs
 from corral.cowboy.runner.supervision import processes
 from corral.cowboy.runner.supervision.processes import Process
 from corral.local.servers.wait import until

@@ -18,7 +18,7 @@ from corral.core.cli import Output, defer_garbage_collection, json_option
 from corral.core.errors import UsageError
 
 if TYPE_CHECKING:
-    from corral.core.listing import Query
+    from corral.core.diagnosis.listing import Query
 
 Lister = Callable[["Query"], Mapping[str, Any]]
 
@@ -32,7 +32,7 @@ def add_query_commands(cli: click.Group, list_requests: Lister, *read_only: str)
     @json_option
     @click.pass_obj
     def requests(output: Output, text: str) -> None:
-        from corral.core.listing import Query
+        from corral.core.diagnosis.listing import Query
 
         response = list_requests(Query.parse(_parse_json(text)))
         output.show(response, json.dumps(response))

@@ -1,6 +1,6 @@
 """The constructors that cowboy's and the agent card's findings had in releases 0.1 and 0.2."""
 
-from corral.core.findings import Finding, Level, Result, Severity
+from corral.core.diagnosis.findings import Finding, Level, Result, Severity
 
 _LEVELS = {"failed": Level.FAULT, "error": Level.FAULT, "note": Level.OK}
 

@@ -13,8 +13,8 @@ from typing import Any, ClassVar, Final, cast
 from aiohttp import StreamReader, web
 
 from corral.core.errors import CorralError
-from corral.core.httplimits import HttpLimits as HttpLimits  # noqa: PLC0414  re-exported
-from corral.core.weblog import wire_logger
+from corral.core.http.error_log import wire_logger
+from corral.core.http.limits import HttpLimits as HttpLimits  # noqa: PLC0414  re-exported
 
 READ_BYTES: Final = 32 * 1024  # per system call; bounds the memory used by a burst of uploads
 HEADERS_MAX_BYTES: Final = 32 * 1024  # aiohttp alone would buffer a megabyte per connection

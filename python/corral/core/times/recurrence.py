@@ -16,9 +16,9 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
-from corral.core.time_phrases import AHEAD_MAX as AHEAD_MAX  # noqa: PLC0414  re-exported
-from corral.core.time_phrases import FORMS as FORMS  # noqa: PLC0414  re-exported
-from corral.core.time_phrases import (
+from corral.core.times.phrases import AHEAD_MAX as AHEAD_MAX  # noqa: PLC0414  re-exported
+from corral.core.times.phrases import FORMS as FORMS  # noqa: PLC0414  re-exported
+from corral.core.times.phrases import (
     UNITS_S,
     WEEKDAYS,
     ZONE_HINT,
@@ -27,7 +27,7 @@ from corral.core.time_phrases import (
     parse_span,
     split_phrase,
 )
-from corral.core.time_phrases import RecurrenceError as RecurrenceError  # noqa: PLC0414  re-exported
+from corral.core.times.phrases import RecurrenceError as RecurrenceError  # noqa: PLC0414  re-exported
 
 ONCE: Final = "once"
 GAPS_CHECKED: Final = 130  # more than two hours of a rule that fires every minute

@@ -28,7 +28,7 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 
 from corral.core import files
 from corral.core.errors import ConfigError
-from corral.core.redisurl import RedisEndpoint
+from corral.core.redis.urls import RedisEndpoint
 
 CONNECT_TIMEOUT_S: Final = 5.0
 SENTINEL_TIMEOUT_S: Final = 2.0

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from pydantic import Field, SecretStr
 
-from corral.core import redisurl
 from corral.core.errors import ConfigError
-from corral.core.redisurl import RedisEndpoint
+from corral.core.redis import urls
+from corral.core.redis.urls import RedisEndpoint
 from corral.core.settings import ServiceSettings
 
 
@@ -34,7 +34,7 @@ class RedisSettings(ServiceSettings):
     )
     # The upper limit is below the services' response timeouts.
     redis_replica_timeout_ms: int = Field(
-        default=redisurl.REPLICA_TIMEOUT_MS,
+        default=urls.REPLICA_TIMEOUT_MS,
         ge=100,
         le=4_000,
         description="Time to wait for the replicas before reconnecting and retrying.",
@@ -44,7 +44,7 @@ class RedisSettings(ServiceSettings):
         self, url: str, username: str, password: str | None = None, protocol: int = 3
     ) -> RedisEndpoint:
         """Combine a valid URL and a login with these settings. Raises `ConfigError`."""
-        server = redisurl.parse(url)
+        server = urls.parse(url)
         for key in ("redis_ca_file", "redis_cert_file", "redis_key_file"):
             if getattr(self, key) and not server.tls:
                 raise ConfigError(

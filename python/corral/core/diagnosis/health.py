@@ -3,7 +3,7 @@
 import os
 from typing import Final
 
-from corral.core.findings import Finding, fault
+from corral.core.diagnosis.findings import Finding, fault
 
 FAILED_RUNS_MIN: Final = 3  # in a row
 # A disk is nearly full below both of these, so that neither a small nor a large one is misjudged.

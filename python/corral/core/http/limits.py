@@ -1,4 +1,4 @@
-"""The limits of an HTTP server. Apart from `httpserver`, so that settings load without aiohttp."""
+"""The limits of an HTTP server. Apart from `server`, so that settings load without aiohttp."""
 
 from dataclasses import dataclass
 

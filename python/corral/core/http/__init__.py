@@ -1,0 +1,1 @@
+"""What the services' HTTP servers and status commands share."""

@@ -1,0 +1,1 @@
+"""Connections to Redis, their settings, and its files."""

@@ -1,0 +1,1 @@
+"""The times at which schedules run, as people type and read them."""

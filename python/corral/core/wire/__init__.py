@@ -1,0 +1,1 @@
+"""The vocabulary of the messages that pass between services. No I/O."""
