@@ -32,7 +32,7 @@ deployment_option = click.option(
 @json_option
 @click.pass_obj
 def backup(output: Output, folder: Path, deployment: Path | None = None) -> None:
-    """Back up a `corral up`, or all services of a NixOS host, into DIR.
+    """Back up a `corral up` or a NixOS host into DIR.
 
     DIR must be new or empty. The services keep running. The backup contains messages, secrets and
     encryption keys: keep it as private as the host. Run it as root on a NixOS host.

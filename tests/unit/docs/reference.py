@@ -33,12 +33,14 @@ from corral.tamq.protocol import frames, requests
 from corral.tamq.protocol.schema import schema_text
 from corral.tamq.settings import TamqSettings
 from corral.tamq.storage import endpoints
+from tests.unit.docs.tuning import is_tuning, is_tuning_field
 
 PAGES = Path(__file__).parents[3] / "docs" / "reference"
 PROGRAMS = {"a2a-bridge": bridge_cli, "cowboy": cowboy_cli, "tamq": tamq_cli}
 PART = re.compile(
     r"(<!-- generated ([a-z-]+) by: [^>]* -->\n).*?(<!-- end of the generated)", re.DOTALL
 )
+TUNING = "**Tuning.** Most deployments keep these defaults."
 
 # For the bridge's settings that have no description of their own.
 DESCRIPTIONS = {
@@ -66,6 +68,16 @@ DESCRIPTIONS = {
 def table(headings: list[str], rows: list[list[str]]) -> str:
     lines = [headings, ["---"] * len(headings), *rows]
     return "".join("| " + " | ".join(cells) + " |\n" for cells in lines)
+
+
+def settings_tables(headings: list[str], rows: list[tuple[bool, list[str]]]) -> str:
+    """The settings that a deployment needs, then the rows that are marked as tuning."""
+    needed = [row for tuning, row in rows if not tuning]
+    tunable = [row for tuning, row in rows if tuning]
+    parts = [table(headings, needed)] if needed else []
+    if tunable:
+        parts += [f"{TUNING}\n", table(headings, tunable)]
+    return "\n".join(parts)
 
 
 def _literal(value):
@@ -150,8 +162,9 @@ def render_settings(model, prefix=None):
             "required" if field.is_required() else "" if value == "" else f"`{_literal(value)}`"
         )
         key = f"{prefix}_{name.upper()}" if prefix else name
-        rows.append([f"`{key}`", default, field.description or DESCRIPTIONS[name]])
-    return table(["setting", "default", "meaning"], rows)
+        row = [f"`{key}`", default, field.description or DESCRIPTIONS[name]]
+        rows.append((is_tuning_field(name, field), row))
+    return settings_tables(["setting", "default", "meaning"], rows)
 
 
 def render_sources():
@@ -164,23 +177,29 @@ def render_sources():
         if name not in titles and "properties" in part:
             kind = part["properties"].get("kind", {}).get("const")
             parts[f'`runner` with `"kind": "{kind}"`' if kind else f"`{name}`"] = part
+    headings = ["key", "value", "default", "meaning"]
     return "\n".join(
-        f"### {title}\n\n{table(['key', 'value', 'default', 'meaning'], _keys(part, definitions))}"
+        f"### {title}\n\n{settings_tables(headings, _keys(part, definitions))}"
         for title, part in parts.items()
     )
 
 
-def _keys(part: dict[str, Any], definitions: dict[str, Any]) -> list[list[str]]:
+def _keys(part: dict[str, Any], definitions: dict[str, Any]) -> list[tuple[bool, list[str]]]:
     required = set(part["required"]) if "required" in part else set()
     rows = []
     for key, value in part["properties"].items():
         default = "required" if key in required else f"`{_literal(value.get('default', {}))}`"
         meaning = value.get("description", "Which kind of runner.")
-        rows.append([f"`{key}`", _value(value, definitions), default, meaning])
+        types = {one.get("type") for one in value.get("anyOf", [value])}
+        numeric = not types.isdisjoint({"integer", "number"})
+        tuning = is_tuning(key, numeric=numeric, required=key in required)
+        rows.append((tuning, [f"`{key}`", _value(value, definitions), default, meaning]))
     return rows
 
 
 def _value(value: dict[str, Any], definitions: dict[str, Any]) -> str:
+    if "anyOf" in value:  # a value or null
+        value = value["anyOf"][0]
     if "$ref" in value:
         value = definitions[value["$ref"].rsplit("/", 1)[1]]
     if "enum" in value:

@@ -1,7 +1,11 @@
 """The reference pages match the code."""
 
+import pkgutil
 import re
+import tomllib
 from pathlib import Path
+
+import click
 
 import corral.cowboy
 from corral.bridge import service
@@ -12,9 +16,11 @@ from corral.core.errors import CorralError
 from corral.cowboy.daemon import metrics
 from corral.cowboy.domain import State
 from corral.tamq.protocol.schema import ANSWERS, REQUESTS
-from tests.unit.docs import reference
+from tests.lint.repository import ROOT
+from tests.unit.docs import reference, tuning
 
 BRIDGE_PAGE = reference.PAGES / "bridge.md"
+SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
 
 
 def test_pages_are_up_to_date():
@@ -23,6 +29,38 @@ def test_pages_are_up_to_date():
     assert [page.name for page, text in pages.items() if page.read_text() != text] == []
     parts = [match[2] for text in pages.values() for match in reference.PART.finditer(text)]
     assert sorted(parts) == sorted(reference.PARTS)
+
+
+def test_tuning_settings_are_listed_apart():
+    needed, _, tunable = reference.PARTS["bridge-settings"]().partition(reference.TUNING)
+    for name in ("DATABASE", "LISTEN_PORT", "ENCRYPTION", "ALLOWED_SENDERS"):
+        assert (f"| `BRIDGE_{name}` |" in needed, f"| `BRIDGE_{name}` |" in tunable) == (1, 0)
+    for name in ("LEASE_S", "POLL_ATTEMPTS_MAX", "TXN_CONFLICT"):
+        assert (f"| `BRIDGE_{name}` |" in needed, f"| `BRIDGE_{name}` |" in tunable) == (0, 1)
+
+
+def test_every_exception_to_the_tuning_rule_names_a_setting():
+    text = "".join(render() for render in reference.PARTS.values()).lower()
+    names = set(re.findall(r"^\| `(?:(?:bridge|cowboy|gateway|tamq)_)?(\w+)` ", text, re.MULTILINE))
+    assert (tuning.NEEDED_NUMBERS | tuning.OTHER_TUNING) - names == set()
+
+
+def cut_summaries(context):
+    """The lines that end in "..." in the help of a command group, and of the groups in it."""
+    if not isinstance(context.command, click.Group):
+        return
+    listing = context.get_help().partition("\nCommands:\n")[2]
+    yield from (line for line in listing.splitlines() if line.endswith("..."))
+    for name, command in context.command.commands.items():
+        yield from cut_summaries(click.Context(command, context, name))
+
+
+def test_help_cuts_no_summary_in_a_terminal_of_80_columns(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    entries = [pkgutil.resolve_name(entry) for entry in SCRIPTS.values()]
+    groups = [entry for entry in entries if isinstance(entry, click.Group)]
+    assert len(groups) >= 5
+    assert [line for group in groups for line in cut_summaries(click.Context(group))] == []
 
 
 def test_every_command_has_an_example():

@@ -12,7 +12,7 @@ from corral.core.cli import Output, json_option
 @json_option
 @click.pass_obj
 def webhooks(output: Output) -> None:
-    """List the webhooks, with their deliveries of the last 24 hours.
+    """List the webhooks and their last 24 hours of deliveries.
 
     \b
     Example:
