@@ -50,7 +50,7 @@ WARM_UP = 5
 TOGETHER = 60
 BOUNDS: Bounds = {
     "mention to answer, p50 ms": (("alone_ms", "mention to answer", "p50"), 150.0, 250.0, False),
-    "reply time, of a bare bot": (("of_bare_bot",), 1.1, 1.8, False),
+    "reply time, of a bare bot": (("of_bare_bot",), 1.15, 1.8, False),
     "memory of the chain, MiB": (("pss_mib", "total"), 150.0, 250.0, False),
 }
 ACCOUNT_BOUNDS: Bounds = BOUNDS | {"reply time, of a bare bot": (("of_bare_bot",), 1.3, 1.8, False)}

@@ -9,6 +9,7 @@ import contextlib
 import hashlib
 import hmac
 import json
+import re
 import socket
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
@@ -41,6 +42,8 @@ USER_MAX_CHARS: Final = 512
 SHUTDOWN_TIMEOUT_S: Final = 2.0  # for blocking calls; their tasks continue
 KEEP_ALIVE_S: Final = 15.0
 CARD_MAX_AGE_S: Final = 300
+BRIEF_WAIT_S: Final = 0.25  # less than the shortest wait that a client can prefer
+_PREFERS_WAIT: Final = re.compile(r'(?:^|,)\s*wait\s*=\s*"?0*[1-9]', re.IGNORECASE)
 
 _log = logs.get(__name__)
 
@@ -206,16 +209,19 @@ class Server:
             return await self._respond_streaming(request, caller, call)
         if call.method is Method.SEND and call.wait:
             return await self._respond_blocking(request, caller, call)
-        return web.json_response(
-            await self._result(caller, call), headers=_extension_headers(request)
-        )
+        result = await self._result(caller, call, waits_briefly=_prefers_wait(request))
+        return web.json_response(result, headers=_extension_headers(request))
 
-    async def _result(self, caller: Caller, call: Call) -> dict[str, Any]:
+    async def _result(
+        self, caller: Caller, call: Call, *, waits_briefly: bool = False
+    ) -> dict[str, Any]:
         match call.method:
             case Method.LIST if call.listing is not None:
                 return wire.build_result(call.request_id, await self._list(caller, call.listing))
             case Method.SEND if call.wait:
                 task = await self._gateway.wait_until_resting(caller, call.task_id)
+            case Method.SEND if waits_briefly:
+                task = await self._gateway.wait_until_resting(caller, call.task_id, BRIEF_WAIT_S)
             case Method.CANCEL:
                 task = await self._gateway.cancel(caller, call.task_id)
             case _:
@@ -378,6 +384,11 @@ def _extension_headers(request: web.Request) -> dict[str, str]:
         if a2a.IDEMPOTENT_URI in {uri.strip() for uri in named}:
             return {name: a2a.IDEMPOTENT_URI}
     return {}
+
+
+def _prefers_wait(request: web.Request) -> bool:
+    """Whether the client would rather wait briefly than poll for a quick result."""
+    return any(map(_PREFERS_WAIT.search, request.headers.getall(a2a.PREFER_HEADER, ())))
 
 
 def _message_from_request(request: web.Request, call: Call) -> Send:

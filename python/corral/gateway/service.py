@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -116,15 +117,17 @@ class Gateway:
     def end_late_waits(self) -> None:
         self._notify_change(_LATE)
 
-    async def wait_until_resting(self, caller: Caller, task_id: str) -> Task:
-        """Wait until the task finishes or asks a question, for at most `wait_max_s`."""
-        task = await self.get(caller, task_id)
+    async def wait_until_resting(
+        self, caller: Caller, task_id: str, wait_s: float = math.inf
+    ) -> Task:
+        """Wait until the task finishes or asks a question, for at most `wait_s` or `wait_max_s`."""
+        task = None
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self.limits.wait_max_s):
+            async with asyncio.timeout(min(wait_s, self.limits.wait_max_s)):
                 async with contextlib.aclosing(self.follow(caller, task_id)) as tasks:
                     async for task in tasks:  # noqa: B007  the last one counts
                         pass
-        return task
+        return task or await self.get(caller, task_id)
 
     async def follow(
         self, caller: Caller, task_id: str, past_question: bool = False

@@ -19,7 +19,7 @@ from corral.gateway.errors import TaskNotCancelableError
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller, TaskFilter
-from corral.local.servers.wait import until_true
+from corral.local.servers.wait import until_async, until_true
 from tests.contract.gateway.kit import AGENTS, CLIENTS
 
 ANN = Caller("ann", "scout")
@@ -277,3 +277,33 @@ async def test_a_disconnect_leaves_the_task_unchanged(door: Door) -> None:
     await door.gateway.settle(taken[0].task.task_id, State.COMPLETED, "done")
     _, answer = await door.post(call("GetTask", id=taken[0].task.task_id))
     assert answer["result"]["status"]["state"] == "TASK_STATE_COMPLETED"
+
+
+@pytest.mark.parametrize(
+    ("prefer", "state"),
+    [("wait=1", "COMPLETED"), ('respond-async, Wait = "10"', "COMPLETED"), ("wait=0", "SUBMITTED")],
+)
+async def test_a_quick_result_is_in_the_response_if_the_client_prefers_to_wait(
+    door, monkeypatch, prefer, state
+):
+    monkeypatch.setattr("corral.gateway.server.BRIEF_WAIT_S", 60)
+    response = asyncio.create_task(send_without_blocking(door, prefer))
+    if state == "COMPLETED":
+        [delivery] = await until_async(lambda: door.gateway.take_deliveries("scout", 1), 60, "it")
+        await door.gateway.mark_published(delivery)
+        assert not response.done()
+        await door.gateway.settle(delivery.task.task_id, State.COMPLETED, "pong")
+    assert (await response)["status"]["state"] == f"TASK_STATE_{state}"
+
+
+async def test_a_preferred_wait_ends_with_the_open_task(door):
+    task = await send_without_blocking(door, "wait=3600")
+    assert task["status"]["state"] == "TASK_STATE_SUBMITTED"
+
+
+async def send_without_blocking(door, prefer):
+    headers = {"Authorization": "Bearer anns-token", "A2A-Version": "1.0", "Prefer": prefer}
+    message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "ping"}]}
+    body = call("SendMessage", message=message, configuration={"returnImmediately": True})
+    async with door.http.post("http://localhost/a2a/scout/", data=body, headers=headers) as answer:
+        return (await answer.json())["result"]["task"]

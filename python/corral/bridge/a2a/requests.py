@@ -44,7 +44,10 @@ class Request:
 def build_send(
     version: Version, submission: Submission, *, extensions: tuple[str, ...] = ()
 ) -> Request:
-    """Request an immediate response: recovery needs the task id as early as possible."""
+    """Request an immediate response: recovery needs the task id as early as possible.
+
+    An idempotent agent is recovered by resending, so it may wait for a quick result instead.
+    """
     old = version is Version.V0_3
     message: dict[str, Any] = {"messageId": submission.message_id}
     if submission.context_id is not None:
@@ -69,6 +72,9 @@ def build_send(
     headers = {a2a.USER_HEADER: urllib.parse.quote(storable(submission.user), safe="@:/=+._-~!")}
     if submission.traceparent and a2a.TRACEPARENT.match(submission.traceparent):
         headers["traceparent"] = submission.traceparent
+    if a2a.IDEMPOTENT_URI in extensions and submission.task_id is None:
+        headers[a2a.PREFER_HEADER] = "wait=1"
+        configuration["historyLength"] = 0  # or the response has the result twice
     if extensions:
         headers[a2a.EXTENSION_HEADERS[old]] = ", ".join(extensions)
     method = "message/send" if old else "SendMessage"

@@ -6,6 +6,7 @@ Admission is serialised separately and stays correct without this lock.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from corral.core.sqlfiles import load_sql
 SQL: Final = load_sql("corral.bridge", "sql/work.sql")
 PROBE: Final = load_sql("corral.bridge", "sql/health.sql")["probe"]
 POLL_S: Final = 0.5
+PROBES_PER_TIMEOUT: Final = 5  # the holder's probes keep its transaction from timing out
 
 _log = logs.get("bridge.replica")
 
@@ -46,7 +48,10 @@ class Replica:
             self.active.clear()
 
     async def _hold_lock(self, session: Any) -> None:
+        lost = asyncio.Event()
         session.add_termination_listener(lambda _: self.active.clear())
+        session.add_termination_listener(lambda _: lost.set())
+        probe_every_s = database.IDLE_IN_TRANSACTION_S / PROBES_PER_TIMEOUT
         idle = f"{database.IDLE_IN_TRANSACTION_S}s"
         while True:
             with faults_named():
@@ -60,7 +65,9 @@ class Replica:
                     else:
                         await session.execute(SQL["rollback"])
                         self._set_role(active=False)
-            await asyncio.sleep(POLL_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(probe_every_s if self.active.is_set() else POLL_S):
+                    await lost.wait()
 
     def _set_role(self, *, active: bool) -> None:
         if active:

@@ -5,6 +5,7 @@ made outside the transaction, and are dropped if their schedule has changed mean
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -48,6 +49,7 @@ class Scheduler:
         self._ledger, self._noticed = ledger, noticed
         self._limits = limits
         self._upkeep_at_s = 0.0
+        self._wake = asyncio.Event()
         self._stored = metrics.gauge("schedules", "Schedules, by state", ["state"])
         self._failing = metrics.gauge("schedules_failing", "Schedules that the bridge has paused")
         self._skips = metrics.counter("schedule_skips", "Due instants without a run", ["reason"])
@@ -60,18 +62,19 @@ class Scheduler:
     async def run(self, active: asyncio.Event, declared: asyncio.Event) -> None:
         """Once `declared` is set, run while `active` is set, until cancelled."""
         await declared.wait()
-        await periodic.repeat(self.tick, INTERVAL_S, active=active)
+        await periodic.repeat(self.tick, INTERVAL_S, active=active, wake=self._wake)
 
     async def tick(self) -> float:
         """Handle a batch of what is due, and return the time until the next tick."""
         due_in_s, ended = await self._ledger.fetchrow(SQL["peek"])
-        due_in_s = INTERVAL_S if due_in_s is None else due_in_s
+        due_in_s = math.inf if due_in_s is None else due_in_s
         if ended or due_in_s <= 0:
             return await self._advance_due()
         if time.monotonic() >= self._upkeep_at_s and due_in_s >= INTERVAL_S / 2:
             await self._do_upkeep()
             return 0.0
-        return min(due_in_s, INTERVAL_S)
+        rest_s = self._ledger.pace.choose_delay_s(INTERVAL_S, self._wake)
+        return min(due_in_s, rest_s, UPKEEP_EVERY_S)
 
     async def _advance_due(self) -> float:
         began_s, rows = time.monotonic(), await self._ledger.fetch(SQL["due"], BATCH)

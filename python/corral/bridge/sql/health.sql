@@ -11,4 +11,7 @@ SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL)
     OR EXISTS (SELECT FROM bridge_delegations WHERE notice_pending IS NOT NULL)
     OR EXISTS (SELECT FROM bridge_room_notices WHERE done_at IS NULL)
     OR EXISTS (SELECT FROM bridge_encrypted_events WHERE outcome IS NULL)
+    OR EXISTS (SELECT FROM bridge_schedules WHERE open_job_id IS NOT NULL)
+    OR coalesce((SELECT min(wake_at) FROM bridge_schedules WHERE wake_at IS NOT NULL)
+                < statement_timestamp() + interval '2 seconds', false)
     OR EXISTS (SELECT FROM bridge_workers OFFSET 1);

@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn
 
 VERSION_HEADER: Final = "A2A-Version"
 USER_HEADER: Final = "X-User-Id"
+PREFER_HEADER: Final = "Prefer"  # RFC 7240: with `wait=SECONDS`, a response may take that long
 EXTENSION_HEADERS: Final = ("A2A-Extensions", "X-A2A-Extensions")  # since 1.0, and before
 TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}\Z")
 # Card extensions and their parameters, described in docs/reference/bridge-a2a.md.

@@ -42,9 +42,10 @@ async def test_a_resent_message_returns_its_task(proxy, peer, version):
 
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
 @pytest.mark.parametrize("enabled", [True, False])
-async def test_extension_is_named_when_it_is_relied_on(proxy, version, enabled):
+@pytest.mark.parametrize("header", [f"A2A-Extensions: {IDEMPOTENT_URI}", "Prefer: wait=1"])
+async def test_headers_are_sent_only_when_idempotency_is_relied_on(proxy, version, enabled, header):
     async with agents(proxy.url, idempotent=enabled, version=version) as client:
-        seen = proxy.arm(f"A2A-Extensions: {IDEMPOTENT_URI}".encode(), Fault.HOLD_ANSWER)
+        seen = proxy.arm(header.encode(), Fault.HOLD_ANSWER)
         proxy.release()
         view(await client.send(submission("echo")))
     assert seen.hits == (1 if enabled else 0)

@@ -14,8 +14,10 @@ from corral.bridge.scheduler import admin, doctor
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.loop import RETENTION, SQL, Scheduler
 from corral.bridge.schedules.settings import ScheduleSettings
+from corral.bridge.worker.coordinator import HAS_WORK
 from corral.core.metrics import Metrics
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
+from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
 from tests.contract.bridge.ledger.test_unprompted import admit, job
@@ -69,6 +71,25 @@ async def test_a_reminder_runs_once_and_leaves_no_text(bridge):
     await tick(bridge)
     assert (bridge.world.rooms.said(), await history(bridge)) == (["sesame"], [("answered", 1)])
     assert "sesame" not in str(await bridge.pool.fetch("SELECT * FROM bridge_schedules"))
+
+
+async def test_a_resting_scheduler_runs_what_another_process_makes_due(bridge, monkeypatch):
+    monkeypatch.setattr("corral.bridge.scheduler.loop.UPKEEP_EVERY_S", 3600)
+    await command(bridge, "!schedule in 1h reply sesame")
+    await bridge.pool.execute("DELETE FROM bridge_workers")
+    pace, active = bridge.pool.pace, asyncio.Event()
+    active.set()
+    metrics = await asyncio.to_thread(Metrics, "bridge")
+    scheduler = Scheduler(bridge.pool, bridge.policy.limits, metrics, lambda: None)
+    async with asyncio.TaskGroup() as group:
+        watch = group.create_task(pace.watch(lambda: bridge.pool.fetchval(HAS_WORK), 0.01))
+        await until_true(lambda: pace.is_idle, 60, "an idle ledger")
+        loop = group.create_task(scheduler.run(active, active))
+        await until_true(lambda: pace._resting, 60, "the scheduler to rest")
+        await bridge.pool.execute("UPDATE bridge_schedules SET next_at = now(), wake_at = now()")
+        await until_async(bridge.rows, 60, "the run")
+        watch.cancel()
+        loop.cancel()
 
 
 async def test_the_confirmation_has_the_rule_in_words_and_the_text(bridge):
