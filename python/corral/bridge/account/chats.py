@@ -15,10 +15,10 @@ from mautrix.api import Method
 from corral.bridge import crashpoints, periodic
 from corral.bridge.account.session import SQL, Account
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.matrix.api import REQUEST_ERRORS, HomeserverError, error_code
+from corral.bridge.matrix.api import REQUEST_ERRORS, error_code, read_optional
 from corral.bridge.matrix.directory import CHAT_WITH
 from corral.bridge.matrix.fields import as_list
-from corral.bridge.matrix.provisioning import ENCRYPTION, TOPIC
+from corral.bridge.matrix.provisioning import describe_direct_chat
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
@@ -83,23 +83,11 @@ class DirectChats:
         return None
 
     async def _create_chat(self, person: str) -> str:
-        user_id = self.account.user_id
-        body = {
-            "preset": "trusted_private_chat",
-            "is_direct": True,
-            "invite": [person],
-            "topic": TOPIC,
-            "creation_content": {CHAT_WITH: {"account": user_id, "person": person}},
-            "initial_state": [ENCRYPTION] if self.is_encrypted else [],
-        }
+        marker = {CHAT_WITH: {"account": self.account.user_id, "person": person}}
+        body = describe_direct_chat(person, marker, is_encrypted=self.is_encrypted)
         room = await self.account.request(Method.POST, "createRoom", body)
         crashpoint(crashpoints.CHAT_CREATED)
         return str(room.get("room_id"))
 
     async def _get_optional(self, path: str) -> dict[str, Any]:
-        try:
-            return await self.account.request(Method.GET, path)
-        except HomeserverError as error:
-            if error.errcode != "M_NOT_FOUND":
-                raise
-            return {}
+        return await read_optional(self.account.request(Method.GET, path)) or {}

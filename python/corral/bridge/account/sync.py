@@ -27,7 +27,13 @@ from corral.bridge.domain import Reason
 from corral.bridge.errors import BridgeError
 from corral.bridge.incoming import REFUSED
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.matrix.api import REQUEST_ERRORS, BadResponseError, HomeserverError, error_code
+from corral.bridge.matrix.api import (
+    REQUEST_ERRORS,
+    BadResponseError,
+    HomeserverError,
+    error_code,
+    read_optional,
+)
 from corral.bridge.matrix.fields import as_dict, as_int, as_text
 from corral.bridge.matrix.messages import OUR_ID
 from corral.bridge.matrix.sync import SYNC_WAIT_S, parse_response
@@ -128,12 +134,7 @@ class AccountSync:
     async def _detect_restore(self) -> None:
         """The homeserver keeps the number of stored batches. A restored ledger has fewer."""
         account = self.account
-        try:
-            announced = await account.request(Method.GET, self._batches_path)
-        except HomeserverError as error:
-            if error.errcode != "M_NOT_FOUND":
-                raise
-            announced = {}
+        announced = await read_optional(account.request(Method.GET, self._batches_path)) or {}
         known = as_int(announced.get("batches")) or 0
         if await self.ledger.fetchval(SQL["mark_restored"], account.user_id, known):
             _log.warning(

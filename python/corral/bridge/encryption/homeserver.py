@@ -14,7 +14,7 @@ from mautrix.api import Method
 from corral.bridge.encryption import protocol
 from corral.bridge.encryption.protocol import Device, Json, section
 from corral.bridge.matrix import room_state
-from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError
+from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError, read_optional
 from corral.bridge.matrix.devices import DEVICE_NAME
 from corral.bridge.matrix.sync import SYNC_WAIT_S
 from corral.core.ids import new_uuid
@@ -50,14 +50,6 @@ class KeyClient:
             method, f"_matrix/client/v3/{path}", content=body, query_params=self._identity | query
         )
         return response
-
-    async def _get_optional(self, path: str) -> Json | None:
-        try:
-            return await self.request(Method.GET, path)
-        except HomeserverError as error:
-            if error.errcode == "M_NOT_FOUND":  # a proxy's bare 404 proves nothing
-                return None
-            raise
 
     async def as_device(self, device_id: str) -> "KeyClient":
         """Create the device if necessary, and return a client that acts as it."""
@@ -148,7 +140,9 @@ class KeyClient:
 
     async def _state(self, room_id: str, kind: str, key: str = "") -> Json | None:
         path = f"rooms/{quote(room_id, safe='')}/state"
-        content = await self._get_optional(f"{path}/{kind}/{quote(key, safe='')}")
+        content = await read_optional(
+            self.request(Method.GET, f"{path}/{kind}/{quote(key, safe='')}")
+        )
         if content is None or room_state.fits_type(kind, content):
             return content
         events = (await self.request(Method.GET, path))["chunk"]
@@ -158,7 +152,8 @@ class KeyClient:
 
     async def fetch_revision(self) -> int:
         """The newest revision of the key state that was announced to the homeserver."""
-        revision = section(await self._get_optional(self._revision_path)).get("revision")
+        stored = await read_optional(self.request(Method.GET, self._revision_path))
+        revision = section(stored).get("revision")
         return revision if isinstance(revision, int) else 0
 
     async def announce_revision(self, revision: int) -> None:

@@ -55,6 +55,16 @@ def error_code(error: Exception) -> str:
     return str(getattr(error, "errcode", "") or getattr(error, "code", type(error).__name__))
 
 
+async def read_optional(request: Awaitable[dict[str, Any]]) -> dict[str, Any] | None:
+    """Return the response, or None if the homeserver has no such resource."""
+    try:
+        return await request
+    except HomeserverError as error:
+        if error.errcode == "M_NOT_FOUND":  # a proxy's bare 404 proves nothing
+            return None
+        raise
+
+
 class Authorize(Protocol):
     """Calls `send` with an access token, again if it had to be renewed."""
 

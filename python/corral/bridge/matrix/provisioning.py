@@ -191,14 +191,9 @@ class _Provisioner:
         return rooms
 
     async def _create_chat(self, ghost: str, user_id: str) -> str:
-        body = {
-            "preset": "trusted_private_chat",
-            "is_direct": True,
-            "invite": [user_id],
-            "topic": TOPIC,
-            "creation_content": {DECLARED_CHAT: True},
-            "initial_state": [ENCRYPTION] if self.settings.encryption else [],
-        }
+        body = describe_direct_chat(
+            user_id, {DECLARED_CHAT: True}, is_encrypted=self.settings.encryption
+        )
         room = await self._request(Method.POST, f"{CLIENT}/createRoom", body, ghost=ghost)
         self.changes.append(f"created a chat of {user_id} with {ghost}")
         return str(room["room_id"])
@@ -242,3 +237,17 @@ class _Provisioner:
         identity = {"user_id": ghost} if ghost else {}
         api = Api(self.settings.homeserver_url, token, self.session, identity)
         return as_dict(await api.request(method, path, body))
+
+
+def describe_direct_chat(
+    person: str, marker: dict[str, Any], *, is_encrypted: bool
+) -> dict[str, Any]:
+    """Return the body of `createRoom`. `marker` goes into the creation event."""
+    return {
+        "preset": "trusted_private_chat",
+        "is_direct": True,
+        "invite": [person],
+        "topic": TOPIC,
+        "creation_content": marker,
+        "initial_state": [ENCRYPTION] if is_encrypted else [],
+    }
