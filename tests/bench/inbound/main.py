@@ -19,12 +19,15 @@ from typing import Any
 from corral.core.errors import CorralError
 from tests.bench.figures import Run, disk, fresh_backlog
 from tests.bench.inbound import exec_agent, growth, pace
-from tests.bench.inbound.contenders import BARE, COWBOY, NAIVE, OWN, PEERS
+from tests.bench.inbound.contenders import BARE, COWBOY, FASTSTREAM, NAIVE, OWN, PEERS, TASKIQ
 from tests.bench.report import finish, judge, show
 
 SLOW_SHARE = 5  # the slow ones get a fifth of the messages
 EXEC_SHARE = 50  # an `exec` agent gets a fiftieth
 ALL = (*OWN, *PEERS)
+# A shared machine's speed drifts, so cowboy runs between the two that its limits compare it with.
+RUN_ORDER = (FASTSTREAM, NAIVE, BARE, COWBOY, TASKIQ)
+OTHER_ROUNDS_MAX = 5  # for figures that are not close to a limit
 
 
 def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
@@ -32,7 +35,7 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--messages", type=int, default=20_000, help="per run (the slow ones: a fifth)"
     )
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=11)
     parser.add_argument("--only", nargs="+", choices=[one.name for one in ALL], metavar="NAME")
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--pace", type=int, default=500, help="messages per second")
@@ -63,7 +66,7 @@ def throughput(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     rounds: list[dict[str, Run]] = []
     for number in range(1, asked.rounds + 1):
         runs: dict[str, Run] = {}
-        for contender in contenders:
+        for contender in sorted(contenders, key=RUN_ORDER.index):
             slow = contender.is_peer or contender is NAIVE
             count = max(asked.messages // (SLOW_SHARE if slow else 1), 100)
             runs[contender.name] = fresh_backlog(contender, count)
@@ -109,7 +112,10 @@ def _cpu_us(run: Run) -> float:
 
 def one_channel(asked: argparse.Namespace, progress: Progress) -> dict[str, float]:
     """All messages in one channel: the order of that channel is all there is."""
-    runs = [fresh_backlog(COWBOY, asked.messages, channels=1) for _ in range(asked.rounds)]
+    runs = [
+        fresh_backlog(COWBOY, asked.messages, channels=1)
+        for _ in range(min(asked.rounds, OTHER_ROUNDS_MAX))
+    ]
     figure = statistics.median(run.per_s for run in runs)
     progress(f"one channel: {figure:,.0f}/s")
     return {"per_s": figure, "cpu_us": statistics.median(run.cpu_us for run in runs)}
@@ -120,7 +126,7 @@ def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     if asked.only and COWBOY.name not in asked.only:
         return figures
     figures["exec"] = exec_agent.compare(
-        max(asked.messages // EXEC_SHARE, 100), asked.rounds, progress
+        max(asked.messages // EXEC_SHARE, 100), min(asked.rounds, OTHER_ROUNDS_MAX), progress
     )
     if asked.quick:
         return figures
@@ -132,7 +138,9 @@ def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     progress(f"{asked.kills} kills")
     figures["after_a_kill_s"] = pace.after_a_kill(asked.kills)
     progress(f"a ledger of {asked.turns:,} turns beside one of {growth.SMALL:,}")
-    figures["growth"] = growth.compare(asked.turns, asked.messages, asked.rounds, progress)
+    figures["growth"] = growth.compare(
+        asked.turns, asked.messages, min(asked.rounds, OTHER_ROUNDS_MAX), progress
+    )
     return figures
 
 

@@ -25,7 +25,7 @@ from corral.local.servers.wait import until
 from corral.local.stack.topology import base_environment
 from tests.bench.figures import disk
 from tests.bench.inbound.contenders import peers_python
-from tests.bench.inbound.main import Progress
+from tests.bench.inbound.main import OTHER_ROUNDS_MAX, Progress
 from tests.bench.report import finish
 from tests.bench.tamq import growth, report
 from tests.bench.tamq.stand import START_S, BareStand, TamqStand
@@ -41,7 +41,7 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--operations", type=int, default=10_000, help="per run of 64 clients (fewer: a part)"
     )
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=15)
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--messages", type=int, default=1_000_000, help="in the large queue")
     parser.add_argument("--quick", action="store_true", help="measure only throughput")
@@ -83,11 +83,14 @@ def throughput(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     """Each contender, round by round, and the ratios within rounds."""
     rounds: list[dict[str, Any]] = []
     for number in range(1, asked.rounds + 1):
-        found: dict[str, Any] = {
-            name: {"1": peer(name, asked.operations // SHARES[1])} for name in PEERS
-        }
+        puts = asked.operations // SHARES[1]
+        found: dict[str, Any] = {"persist-queue": {"1": peer("persist-queue", puts)}}
         found["bare server"] = sends(BareStand(), asked.operations, CLIENTS)
+        # The limits compare TAMQ with litequeue, so that runs on both sides of it.
+        before = peer("litequeue", puts)
         found["TAMQ"] = sends(TamqStand(), asked.operations, CLIENTS)
+        after = peer("litequeue", puts)
+        found["litequeue"] = {"1": {key: (before[key] + after[key]) / 2 for key in before}}
         rounds.append(found)
         progress(
             f"round {number}: "
@@ -160,7 +163,7 @@ def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
         figures["after_a_kill_s"] = after_a_kill(asked.kills)
         progress(f"a queue of {asked.messages:,} messages beside one of {growth.SMALL:,}")
         figures["growth"] = growth.compare(
-            asked.messages, asked.operations // 2, asked.rounds, progress
+            asked.messages, asked.operations // 2, min(asked.rounds, OTHER_ROUNDS_MAX), progress
         )
     figures["load_after"] = os.getloadavg()[0]
     return figures
