@@ -2,6 +2,7 @@
 { config, ... }:
 let
   model = "llama3.2:3b";
+  systemPrompt = "You are a helpful assistant in a chat. Keep your answers short.";
   inherit (config.services.ollama) host port;
   servesLoopback = builtins.elem host [
     "0.0.0.0"
@@ -28,6 +29,7 @@ in
           "corral-chat"
           "--url=http://127.0.0.1:${toString port}/v1"
           "--model=${model}"
+          "--system=${systemPrompt}"
         ];
       };
       path = [ config.services.cowboy.package ];

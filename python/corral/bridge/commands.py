@@ -140,7 +140,7 @@ COMMANDS: Final = (
     SCHEDULE,
     RoomCommand(
         "!model",
-        "`!model`, `!mode`, `!usage`: for a coding agent, choose or show these",
+        "`!model`, `!mode`, `!usage`: show or choose these, if the agent has them",
         pattern=r"!(model|mode|usage)([ \t][^\n]*)?",
         for_agent=True,
     ),

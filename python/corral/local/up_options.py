@@ -23,7 +23,7 @@ def parse(
     """Parse the options. The result also has `configuration`, and `own`: the agent `scout`."""
     end = argv.index("--") if "--" in argv else len(argv)
     parser, command = _parser(command_name), argv[end + 1 :]
-    given = parser.parse_args(argv[:end])
+    given = parser.parse_args(own_agent.join_system_option(argv[:end]))
     if end < len(argv) and not command:
         parser.error("expected a command after --")
     if set(command) <= set(PROCESSES):  # `up -- redis` names processes

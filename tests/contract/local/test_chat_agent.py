@@ -5,22 +5,30 @@ import json
 import subprocess
 import sys
 import threading
+import urllib.error
 import urllib.request
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from corral.local.agents import chat
+from corral.local.servers.wait import until
 from tests.contract.agents import Chat, house_with
 from tests.contract.local.kit import Shell, visible_replies
 from tests.harness.agents.model_server import llama_server
 from tests.harness.bridge.homeserver import ready_to_start
 
+FACTS = ("capital", "currency", "language", "largest city")
+
 
 @contextmanager
 def model_api(respond):
-    """Serve `respond(body) -> (status, body)`. Yields the URL and each request's message texts."""
+    """Serve `respond(body) -> (status, body[, headers])`. Yields the URL and each request's texts.
+
+    The response's body is a JSON value, or bytes, or an iterator of bytes.
+    """
     requests = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -28,10 +36,15 @@ def model_api(respond):
             assert self.path == "/v1/chat/completions"
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
             requests.append([message["content"] for message in body["messages"]])
-            status, answer = respond(body)
+            status, answer, *headers = respond(body | {"headers": self.headers})
             self.send_response(status)
+            for name, value in dict(*headers).items():
+                self.send_header(name, value)
             self.end_headers()
-            self.wfile.write(json.dumps(answer).encode())
+            if not isinstance(answer, Iterator):
+                answer = [answer if isinstance(answer, bytes) else json.dumps(answer).encode()]
+            with suppress(ConnectionError):
+                self.wfile.writelines(answer)
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
@@ -46,8 +59,10 @@ async def read_room(shell):
         return await visible_replies(*room)
 
 
-def completion(text):
-    return 200, {"choices": [{"message": {"role": "assistant", "content": text}}]}
+def completion(text, finish="stop", tokens=None, **message):
+    choice = {"message": {"role": "assistant", "content": text, **message}, "finish_reason": finish}
+    usage = tokens and {"prompt_tokens": tokens[0], "completion_tokens": tokens[1]}
+    return 200, {"choices": [choice], "usage": usage}
 
 
 def ask(url, channel, text):
@@ -81,7 +96,64 @@ def test_a_failure_names_its_cause_on_standard_error(tmp_path):
         failed = ask(url, tmp_path, "a")
     assert (failed.returncode, failed.stdout) == (1, "")
     assert "no such model" in failed.stderr
-    assert "cannot reach the model server" in ask(url, tmp_path, "a").stderr
+    assert failed.stderr.endswith(f"\ncorral-cause: {chat.NO_MODEL}\n")
+
+
+async def test_a_server_that_never_finishes_is_named_before_the_turn_times_out():
+    def keep_alive():
+        while not done.wait(0.1):
+            yield b"\n"
+
+    done = threading.Event()
+    with model_api(lambda _: (200, keep_alive())) as (url, _):
+        command = [sys.executable, "-IS", chat.__file__, "--url", url, "--model", "m"]
+        try:
+            async with house_with(
+                {"kind": "exec", "command": command, "turn_timeout_s": 9}
+            ) as house:
+                await house.start()
+                notice = await Chat(house).say("hi")
+        finally:
+            done.set()
+    assert chat.TIMED_OUT in notice.content.decode()
+
+
+@pytest.mark.timeout(600)
+def test_the_room_and_the_doctor_name_the_cause(reachable):
+    ready_to_start()
+    shell = Shell(reachable)
+    errors = {
+        "key": (401, {"error": {"message": "Incorrect API key provided: s3cret"}}),
+        "long": (400, {"error": {"type": "exceed_context_size_error"}}),
+    }
+
+    def respond(body):
+        return errors.get(body["messages"][-1]["content"]) or completion("Hello.")
+
+    def fail(text, cause, times=1):
+        for _ in range(times):
+            with shell.start("say", text) as say:
+                assert cause in say.communicate()[0]
+
+    def is_diagnosed(cause):
+        with shell.start("doctor") as doctor:
+            return cause in " ".join(doctor.communicate()[0].split())
+
+    with ExitStack() as server:
+        url, requests = server.enter_context(model_api(respond))
+        with shell.up("--bridge", "--model-url", url, "--model", "m", "--system", "-terse"):
+            assert shell.say("hi") == "Hello."
+            assert requests == [["-terse", "hi"]]
+            assert shell.say("!model").startswith("The model is")
+            fail("long", chat.TOO_LONG)
+            assert not is_diagnosed(chat.TOO_LONG)  # one sender's mistake is no fault
+            fail("long", chat.TOO_LONG, times=2)
+            until(lambda: is_diagnosed(chat.TOO_LONG), 60, "the doctor to name the length")
+            fail("key", chat.BAD_KEY)
+            until(lambda: is_diagnosed(chat.BAD_KEY), 60, "the doctor to name the key")
+            server.close()
+            fail("hi", chat.UNREACHABLE)
+            until(lambda: is_diagnosed(chat.UNREACHABLE), 60, "the doctor to name the server")
 
 
 async def test_the_model_is_told_who_speaks_only_in_a_group():
@@ -123,6 +195,7 @@ def test_a_real_model_replies_once_although_the_services_are_killed(reachable):
 
     def relay(body):
         """Stream from the model, to kill at the first token of its second reply."""
+        del body["headers"]
         body |= {"stream": True, "temperature": 0, "max_tokens": 24}
         request = urllib.request.Request(f"{model}/v1/chat/completions", json.dumps(body).encode())  # noqa: S310
         tokens = []
@@ -147,3 +220,48 @@ def test_a_real_model_replies_once_although_the_services_are_killed(reachable):
     assert requests[1] == [questions[0], generated[0], questions[1]]
     assert shell.printed.count("ended (status -9)") == 3
     assert replies == {f"@scout {q}": [a] for q, a in zip(questions, generated, strict=True)}
+
+
+@pytest.mark.timeout(1200)
+async def test_a_real_model_with_a_small_context_gives_no_unmarked_cut_and_no_blank_reply():
+    countries = ["France", "Italy", "Spain", "Japan", "Egypt", "Peru", "Kenya", "Chile"]
+    questions = [f"What is the {fact} of {country}?" for fact in FACTS for country in countries]
+    questions[20] = "Write a very long story about a dragon."
+    answers, refusals = [], []
+
+    def relay(body):
+        """Record what llama.cpp returns."""
+        del body["headers"]
+        data = json.dumps(body | {"temperature": 0}).encode()
+        try:
+            with urllib.request.urlopen(f"{model}/v1/chat/completions", data) as response:  # noqa: S310
+                answer = json.load(response)
+        except urllib.error.HTTPError as error:
+            refusals.append(error.code)
+            return error.code, error.read()
+        choice = answer["choices"][0]
+        answers.append((choice["message"]["content"].strip(), choice["finish_reason"]))
+        return 200, answer
+
+    with llama_server(context_tokens=256) as model, model_api(relay) as (url, _):
+        command = [sys.executable, "-IS", chat.__file__, "--url", url, "--model", "smol"]
+        async with house_with({"kind": "exec", "command": command}) as house:
+            await house.start()
+            conversation, marked, recovered = Chat(house), 0, 0
+            for question in questions:
+                answers.clear()
+                reply = await conversation.say(question)
+                text, mark, _ = reply.content.decode().partition(chat.CUT_NOTE)
+                assert reply.slot == "reply"
+                assert text.strip()
+                assert (text.strip(), "length" if mark else "stop") in answers
+                marked += bool(mark)
+                recovered += not mark and answers[0][1] == "length"
+            assert marked
+            assert recovered
+            refusals.clear()
+            notice = await conversation.say("word " * 1000)
+            assert refusals
+            assert chat.TOO_LONG in notice.content.decode()
+            await conversation.say("/clear")
+            assert b"Paris" in (await conversation.say(questions[0])).content

@@ -59,6 +59,7 @@ def test_no_key_of_an_agent_has_two_meanings():
     [
         "--env WORD --late-output -- rev",
         "--model-url http://127.0.0.1:1 --model 'a \"b\"'",
+        "--model-url http://127.0.0.1:1 --model m --system '-Be \"brief\".\n- Rhyme.'",
         "--preset claude --project a=. --default-project a --shared-memory -- cat",
         "--preset claude --permissions deny --allow-mode x -- cat",
         "--a2a http://127.0.0.1:1 --a2a-setting history_messages=3 --webhook 'ci=Why?' -- rev",
@@ -74,6 +75,18 @@ def test_saved_flags_give_the_same_deployment(folder, flags):
     assert again.description.bridge == first.description.bridge
     assert again.description.synapse_database == first.description.synapse_database
     assert "s3cret" not in first.file.path.read_text()
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("save", ["", "--save"])
+def test_the_system_prompt_is_kept_until_it_is_changed(folder, save):
+    def last_word(flags):
+        return start(f"{save} {flags}").own.runner["command"][-1]
+
+    first = "--model-url http://127.0.0.1:1 --model m --system -terse"
+    assert last_word(first) == last_word("") == "--system=-terse"
+    assert last_word("--system=Rhyme.") == last_word("") == "--system=Rhyme."
+    assert last_word("--system ''") == last_word("") == "m"
 
 
 @pytest.mark.quick
@@ -171,6 +184,7 @@ def test_paths_are_relative_to_the_file(folder, monkeypatch):
         ("[[agents]]", "agents: must be a table, written [agents.NAME]"),
         ("[agents]\ncommand = ['rev']", "agents.command: must be in a table"),
         ("[agents.a]", "agents.a: needs command, preset, model_url or url"),
+        ("[agents.a]\ncommand = ['rev']\nsystem = 'x'", "agents.a.system: needs model_url"),
         ("[agents.A]\ncommand = ['rev']", "agents.A: a name is"),
         ("[agents.you]\ncommand = ['rev']", "your own account"),
         ("[agents.a]\ncommand = 'rev'", "agents.a.command: must be a list"),

@@ -169,6 +169,7 @@ def test_an_existing_a2a_server_answers_in_the_room(reachable):
         ("--env NO_SUCH_VARIABLE -- rev", "is not set"),
         ("--env-file missing -- rev", "missing"),
         ("--model m", "go together"),
+        ("--system Rhyme. -- rev", "--system needs --model-url"),
         ("--model m --model-url localhost:11434", "expected a URL"),
     ],
 )

@@ -38,9 +38,10 @@ def weights():
 
 
 @contextmanager
-def llama_server():
+def llama_server(context_tokens=2048):
     """Yield the server's URL."""
-    argv = [program(), "-m", weights(), "-t", "1", "-c", "2048", "--port", str(port := free_port())]
+    port = free_port()
+    argv = [program(), "-m", weights(), "-t", "1", "-c", str(context_tokens), "--port", str(port)]
 
     def loaded():
         assert process.poll() is None

@@ -113,6 +113,7 @@ def run_environment(
     """Return an exec run's environment, except for its directories. Raises `MetadataError`."""
     of_turn = {
         b"CORRAL_TURN_ID": request.turn.encode(),
+        b"CORRAL_TURN_TIMEOUT_S": f"{plan.turn_timeout_s:g}".encode(),
         b"CORRAL_ENTRY_ID": _encode_text("CORRAL_ENTRY_ID", request.entry),
         b"CORRAL_SENDER": request.sender,
         b"CORRAL_GROUP": b"1" if chats.decode(request.chat).group else None,

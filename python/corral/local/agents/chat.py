@@ -2,23 +2,239 @@
 
 cowboy starts the program once per message. The message is on standard input, and standard output
 becomes the reply. Each conversation has its own $CORRAL_CHANNEL_DIR and runs one turn at a time, so
-the history needs no lock. After a non-zero exit the sender gets a notice, and the operator finds
-standard error in `corral trace`. The file needs only the standard library: copy it to start yours.
+the history needs no lock. After a non-zero exit the sender gets the `corral-cause:` line, and the
+operator finds the rest of standard error in `corral trace`.
+
+Saved deployments run this file by its path, so it imports only the standard library. To start your
+own agent, copy it and read from `main` upwards.
 """
 
 import argparse
+import base64
+import codecs
+import contextlib
+import email.utils
 import http.client
+import io
 import json
+import math
 import os
+import re
+import signal
 import sys
+import time
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
 HISTORY_MAX_CHARS = 32_000
 RESPONSE_MAX_BYTES = 8 * 1024 * 1024
-Exchange = dict[str, str]  # the keys are "turn", "user" and "assistant"
+TEXT_FILE_MAX_BYTES = 256 * 1024
+PICTURE_MAX_BYTES = 8 * 1024 * 1024
+TIMEOUT_DEFAULT_S = 600  # if started by hand
+RETRY_BRIEFLY_S = 3  # for an error that seldom passes
+RETRY_BUSY_S = 90  # most rate limits count per minute
+BACKOFF_MAX_S = 8
+
+# The keys are "turn", "user" and "assistant". "reply" (if notes were added) and "usage" may follow.
+Exchange = dict[str, str]
+Content = str | list[dict[str, Any]]
+
+# ---- failures -----------------------------------------------------------------------------------
+
+# Causes are fixed words: a server's own text may quote the conversation or the key.
+UNREACHABLE = "cannot reach the model server; send this again later, or ask the operator"
+BROKEN_OFF = "the model server broke off its response; send this again"
+TIMED_OUT = "the model server did not answer within the turn's timeout (turn_timeout_s)"
+BAD_KEY = "the model server refused the API key; the operator must set a valid OPENAI_API_KEY"
+FORBIDDEN = "the model server denied access; the operator must check the API key and the model"
+NO_CREDIT = "the model account is out of credit or quota; ask the operator to add some"
+RATE_LIMITED = "the model server's rate limit is reached; send this again later"
+LOADING = "the model server is still loading the model; send this again later"
+BUSY = "the model server is overloaded or unavailable; send this again later"
+NO_MODEL = "the model was not found on the server; the operator must check its name"
+BAD_URL = "the model server did not return a chat completion; the operator must check the URL"
+REDIRECTED = "the model server redirects the request; the operator must give the final URL"
+TOO_LONG = "the prompt is too long for the model's context; send a shorter message or file"
+NO_PICTURES = "the model does not accept pictures"
+FILTERED = "the model server's content filter refused this message"
+REJECTED = "the model server rejected the request; the operator can see why in corral trace"
+FAILED = "the model server or its provider reported an error; send this again, or ask the operator"
+NO_ROOM = "the model reached its context or output limit before it began to answer"
+BLANK = "the model returned an empty answer; send this again"
+
+_TOO_LONG = (
+    r"context.?(length|window|size|limit|overflow|exceeded|is full|shift)|exceed.{0,30}context"
+    r"|(prompt|input|message|request|conversation).{0,30}too.(long|large)|too many tokens|n_ctx"
+    r"|max(imum)?.(model|prompt|sequence).len|maximum number of tokens|token limit"
+    r"|reduce the length|max_new_tokens"
+)
+_NO_CREDIT = (
+    r"insufficient.(quota|credit|funds|balance)|credit balance|out of credit|billing.hard.limit"
+    r"|exceeded your current quota(?!.*retry)"
+)
+_NO_MODEL = (
+    r"model.{0,120}not.(found|exist)|(unknown|invalid|no such|not a valid).model"
+    r"|no models? loaded|no endpoints found"
+)
+_ANY = range(1000)
+# The HTTP statuses, a pattern for the server's text, the cause, and how long to retry.
+# The first match wins. Servers disagree on statuses: a full context can be 400, 413 or 500.
+_ERRORS = (
+    ((401,), "", BAD_KEY, 0),
+    ((402,), "", NO_CREDIT, 0),
+    (_ANY, _NO_CREDIT, NO_CREDIT, 0),
+    ((429,), r"request too large", TOO_LONG, 0),  # for one minute's tokens: waiting cannot help
+    ((429,), r"per.day", RATE_LIMITED, RETRY_BRIEFLY_S),
+    ((429,), "", RATE_LIMITED, RETRY_BUSY_S),
+    ((503,), r"\bloading\b", LOADING, math.inf),
+    ((400, 403), r"moderation|flagged|content.(filter|policy)", FILTERED, 0),
+    (_ANY, r"(invalid|incorrect).api.?key|api.?key.{0,9}(invalid|not valid)", BAD_KEY, 0),
+    ((403,), "", FORBIDDEN, 0),
+    ((413,), "", TOO_LONG, 0),
+    (_ANY, _TOO_LONG, TOO_LONG, 0),
+    (_ANY, r"image.(input|url)|support images?|multi.?modal|mmproj", NO_PICTURES, 0),
+    (_ANY, _NO_MODEL, NO_MODEL, 0),
+    (_ANY, r"unexpected endpoint", BAD_URL, 0),
+    ((404, 405, 501), "", BAD_URL, 0),
+    (range(300, 400), "", REDIRECTED, 0),
+    ((503, 529), "", BUSY, RETRY_BUSY_S),
+    ((408, *range(500, 600)), "", FAILED, RETRY_BRIEFLY_S),
+    (range(400, 500), "", REJECTED, 0),
+)
+
+
+@dataclass(eq=False)
+class ChatError(Exception):
+    """`cause` is for the sender, `detail` only for the operator."""
+
+    cause: str
+    detail: str = ""
+    retry_for_s: float = 0
+    retry_after_s: float = 0  # the delay that the server asks for
+
+
+def classify_error(status: int, error: object) -> ChatError:
+    """`error` is the response's `error` value, or else its whole body."""
+    text = str(error)
+    if isinstance(error, dict):  # other fields may quote the conversation
+        metadata = error.get("metadata")
+        raw = metadata.get("raw") if isinstance(metadata, dict) else None  # the provider's error
+        parts = [*(error.get(key) for key in ("code", "type", "message", "detail")), raw]
+        text = " ".join(str(part) for part in parts if part)
+    text = " ".join(text[:1000].split())
+    detail = f"HTTP {status}: {text}"
+    for statuses, pattern, cause, retry_for_s in _ERRORS:
+        if status in statuses and re.search(pattern, text, re.IGNORECASE):
+            return ChatError(cause, detail, retry_for_s)
+    return ChatError(FAILED, detail)
+
+
+def classify_embedded_error(error: object) -> ChatError:
+    """Classify an error in a 200 response. The model may have run, so retries are few."""
+    code = str(error.get("code")) if isinstance(error, dict) else ""
+    failure = classify_error(int(code) if re.fullmatch(r"[45]\d\d", code) else 200, error)
+    is_busy = failure.cause in (RATE_LIMITED, LOADING, BUSY)
+    return replace(failure, retry_for_s=RETRY_BRIEFLY_S if is_busy else 0)
+
+
+def parse_retry_after(value: str) -> float:
+    """Return the seconds that a Retry-After header asks for, as a number or a date."""
+    if re.fullmatch(r"\d+(\.\d+)?", value.strip()):
+        return float(value)
+    with contextlib.suppress(ValueError, OverflowError):
+        if date := email.utils.parsedate_tz(value):
+            return email.utils.mktime_tz(date) - time.time()
+    return 0
+
+
+# ---- responses ----------------------------------------------------------------------------------
+
+_REASONING_START = re.compile(r"\s*(?:<(think|thinking)>|\[THINK\])")
+# A closing tag that ends a line or sentence, or touches a word. "Write </think> last" has none.
+_UNOPENED_END = re.compile(
+    r"(?:^|[.!?]) *</think>|(?<=[^\s`\"'(*])</think>|</think>\n\n", re.MULTILINE
+)
+
+
+@dataclass
+class Answer:
+    text: str
+    is_cut: bool = False
+    is_filtered: bool = False
+    input_tokens: int = 0  # 0: not reported
+    output_tokens: int = 0
+
+    @property
+    def size(self) -> int:
+        return (self.output_tokens or len(self.text)) if self.text else 0
+
+
+def remove_reasoning(text: str, *, may_be_unopened: bool = True) -> str:
+    """Remove the reasoning before an answer. Tags within the answer are its own text."""
+    if may_be_unopened and (end := _UNOPENED_END.search(text)):
+        # Some chat templates put the opening tag into the prompt.
+        before = text[: end.start()]
+        if "<think>" not in before and before.count("```") % 2 == 0:
+            text = text[end.end() :].lstrip()
+    while start := _REASONING_START.match(text):
+        tag = re.escape(f"</{start[1]}>" if start[1] else "[/THINK]")
+        end = re.search(f"(?<!`){tag}|{tag}(?!`)", text)
+        text = text[end.end() :].lstrip() if end else ""
+    return text
+
+
+def read_answer(body: object) -> Answer:
+    """Read a 200 response. Raises `ChatError`."""
+    match body:
+        case {"error": error} if error:
+            raise classify_embedded_error(error)
+        case {"choices": [{"error": error}, *_]} if error:
+            raise classify_embedded_error(error)
+        case {"choices": [{"finish_reason": "error" | "abort" as finish}, *_]}:
+            raise ChatError(FAILED, f"finish_reason is {finish}")
+        case {"choices": [{"message": dict(message)} as choice, *_], **rest}:
+            usage = rest.get("usage")
+        case {"choices": []}:
+            raise ChatError(BLANK, "the response has no choices", RETRY_BRIEFLY_S)
+        case _:
+            raise ChatError(BAD_URL, f"the response is {str(body)[:200]!r}")
+    content = join_text(message.get("content")) or join_text(message.get("refusal"))
+    is_separate = bool(message.get("reasoning_content") or message.get("reasoning"))
+    text = remove_reasoning(content, may_be_unopened=not is_separate)
+    finish = choice.get("finish_reason")
+    answer = Answer(text if text.strip() else "", is_filtered=finish == "content_filter")
+    answer.is_cut = finish in ("length", "model_length", "max_tokens")
+    match usage:
+        case {"prompt_tokens": int(read), "completion_tokens": int(written)}:
+            answer.input_tokens, answer.output_tokens = read, written
+    return answer
+
+
+def join_text(content: object) -> str:
+    """Return the text of a message's content: a string, null, or parts of several types."""
+    match content:
+        case str():
+            return content
+        case list():
+            return "".join(map(join_text, content))
+        case dict() if content.get("type") in (None, "text", "output_text", "refusal"):
+            return join_text(content.get("text") or content.get("refusal"))
+    return ""
+
+
+# ---- requests -----------------------------------------------------------------------------------
+
+
+class _NoRedirects(urllib.request.HTTPRedirectHandler):
+    """The key and the conversation go only to the operator's URL."""
+
+    def redirect_request(self, *_: object, **__: object) -> None:
+        return None
 
 
 def endpoint(url: str) -> str:
@@ -29,27 +245,234 @@ def endpoint(url: str) -> str:
     return parts._replace(path=path).geturl()
 
 
-def complete(options: argparse.Namespace, history: list[Exchange], prompt: str) -> str:
-    """Request one reply. cowboy's `turn_timeout_s` limits how long that may take."""
-    messages = [{"role": "system", "content": options.system}] if options.system else []
-    for exchange in history:
-        messages += [{"role": role, "content": exchange[role]} for role in ("user", "assistant")]
-    messages.append({"role": "user", "content": prompt})
-    body = json.dumps({"model": options.model, "messages": messages, "stream": False}).encode()
-    headers = {"Content-Type": "application/json"}
-    request = urllib.request.Request(endpoint(options.url), body, headers)  # noqa: S310
-    if key := "".join(os.environ.get("OPENAI_API_KEY", "").split()):
-        request.add_unredirected_header("Authorization", f"Bearer {key}")
+def read_key() -> str:
+    return "".join(os.environ.get("OPENAI_API_KEY", "").split())
+
+
+def read_time_limit_s() -> float:
+    """Return the turn's timeout, less the time that is needed to start and to give a cause."""
+    timeout_s = float(os.environ.get("CORRAL_TURN_TIMEOUT_S") or TIMEOUT_DEFAULT_S)
+    return timeout_s - min(timeout_s / 3, 5)
+
+
+def post(url: str, body: bytes, timeout_s: float) -> Answer:
+    """Send one request. Raises `ChatError`."""
+    headers = {"Content-Type": "application/json", "User-Agent": "corral-chat"}
+    if key := read_key():
+        if not key.isascii():
+            raise ChatError(BAD_KEY, "OPENAI_API_KEY has characters that no key has")
+        headers["Authorization"] = f"Bearer {key}"
     try:
-        with urllib.request.urlopen(request) as response:  # noqa: S310 - the operator's URL
-            answer = json.loads(response.read(RESPONSE_MAX_BYTES))
+        request = urllib.request.Request(endpoint(url), body, headers)  # noqa: S310
+        with urllib.request.build_opener(_NoRedirects).open(request, timeout=timeout_s) as response:
+            data = response.read(RESPONSE_MAX_BYTES + 1)
     except urllib.error.HTTPError as error:
-        if error.code not in {400, 413} or not history:
-            raise
-        # Servers refuse a conversation that has outgrown the context: retry with its newer half.
-        return complete(options, history[(len(history) + 1) // 2 :], prompt)
-    content = answer["choices"][0]["message"]["content"] or ""
-    return content if isinstance(content, str) else "".join(p.get("text", "") for p in content)
+        raise read_http_error(error) from error
+    except TimeoutError as error:
+        raise ChatError(TIMED_OUT) from error
+    except (ValueError, http.client.InvalidURL) as error:
+        raise ChatError(BAD_URL, str(error)) from error
+    except http.client.IncompleteRead as error:
+        raise ChatError(BROKEN_OFF, repr(error), RETRY_BRIEFLY_S) from error
+    except (OSError, http.client.HTTPException) as error:
+        raise ChatError(UNREACHABLE, str(error), RETRY_BRIEFLY_S) from error
+    if len(data) > RESPONSE_MAX_BYTES:
+        raise ChatError(FAILED, f"the response is larger than {RESPONSE_MAX_BYTES} bytes")
+    parsed = parse_json(data)
+    if isinstance(parsed, str) and parsed.lstrip()[:1] in ("", "{"):
+        raise ChatError(BROKEN_OFF, "the response is incomplete JSON", RETRY_BRIEFLY_S)
+    return read_answer(parsed)
+
+
+def parse_json(data: bytes) -> object:
+    """Return the JSON value, or else the text."""
+    text = data.decode("utf-8-sig", errors="replace")
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
+
+
+def read_http_error(error: urllib.error.HTTPError) -> ChatError:
+    data = b""
+    with error, contextlib.suppress(OSError, http.client.HTTPException):
+        data = error.read(RESPONSE_MAX_BYTES)
+    error.read = io.BytesIO(data).read  # type: ignore[method-assign]  # for callers of `complete`
+    body = parse_json(data)
+    if isinstance(body, dict):
+        body = body.get("error") or body
+    failure = classify_error(error.code, body)
+    failure.retry_after_s = parse_retry_after(error.headers.get("Retry-After", ""))
+    if error.code == 402 and failure.retry_after_s > 0:  # credit that running requests still hold
+        failure.retry_for_s = RETRY_BUSY_S
+    return failure
+
+
+class Model:
+    """Asks the model for one turn's answer. Methods raise `ChatError`."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        self._options = options
+        self._deadline = time.monotonic() + read_time_limit_s()
+
+    def request(self, history: list[Exchange], content: Content) -> Answer:
+        """Send the conversation. Retry with backoff for as long as the error may pass."""
+        system, roles = self._options.system, ("user", "assistant")
+        messages: list[dict[str, Any]] = [{"role": "system", "content": system}] if system else []
+        messages += [{"role": role, "content": old[role]} for old in history for role in roles]
+        messages.append({"role": "user", "content": content})
+        body = json.dumps({"model": self._options.model, "messages": messages, "stream": False})
+        waited_s: dict[str, float] = {}  # by cause
+        backoff_s = 0.5
+        while True:
+            try:
+                left_s = max(self._deadline - time.monotonic(), 0.1)
+                return post(self._options.url, body.encode(), left_s)
+            except ChatError as error:
+                delay_s, spent_s = max(backoff_s, error.retry_after_s), waited_s.get(error.cause, 0)
+                # The last attempt needs a moment too, or its cause would be the timeout.
+                is_too_late = time.monotonic() + delay_s + 0.5 > self._deadline
+                if is_too_late or spent_s >= error.retry_for_s:
+                    raise
+                waited_s[error.cause] = spent_s + delay_s
+            time.sleep(delay_s)
+            backoff_s = min(backoff_s * 2, BACKOFF_MAX_S)
+
+    def answer(self, history: list[Exchange], content: Content) -> tuple[Answer, list[Exchange]]:
+        """Drop the older half of the history until the answer fits. Return it and that history."""
+        cut: list[tuple[Answer, list[Exchange]]] = []
+        while True:
+            try:
+                answer = self.request(history, content)
+                if not (answer.text or answer.is_cut or answer.is_filtered):
+                    answer = self.request(history, content)
+                if not answer.is_cut:
+                    return answer, history
+                # An equally long answer shows an output limit, which a shorter history cannot lift.
+                is_capped = any(old.output_tokens == answer.output_tokens > 200 for old, _ in cut)
+                cut.append((answer, history))
+                if is_capped or not history:
+                    break
+            except ChatError as error:
+                if error.cause != TOO_LONG or not history:
+                    if any(old.text for old, _ in cut):
+                        break
+                    raise
+            history = history[(len(history) + 1) // 2 :]
+        # Among equally long answers, the first has seen the most history.
+        return max(cut, key=lambda attempt: attempt[0].size)
+
+
+# ---- attachments --------------------------------------------------------------------------------
+
+_PICTURE = re.compile(
+    rb"(?P<png>\x89PNG\r\n)|(?P<jpeg>\xff\xd8\xff)|(?P<gif>GIF8[79]a)|(?P<webp>RIFF.{4}WEBP)",
+    re.DOTALL,
+)
+_BYTE_ORDER_MARKS = {
+    (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "utf-32",
+    (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE): "utf-16",
+}
+
+
+@dataclass
+class Message:
+    """The sender's text and files. Each file is in one of the dictionaries, by its name."""
+
+    prompt: str
+    sender: str = ""  # only in a group
+    texts: dict[str, str] = field(default_factory=dict)
+    pictures: dict[str, str] = field(default_factory=dict)  # data URLs
+    unread: dict[str, str] = field(default_factory=dict)  # the reasons
+
+    def add_file(self, path: Path) -> None:
+        with path.open("rb") as file:
+            data = file.read(PICTURE_MAX_BYTES + 1)
+        picture = _PICTURE.match(data)
+        if picture and len(data) > PICTURE_MAX_BYTES:
+            self.unread[path.name] = f"it is larger than {PICTURE_MAX_BYTES // 1024**2} MiB"
+        elif picture:
+            encoded = base64.b64encode(data).decode()
+            self.pictures[path.name] = f"data:image/{picture.lastgroup};base64,{encoded}"
+        elif (text := decode_text(data)) is None:
+            self.unread[path.name] = "I understand only text files, and PNG, JPEG, GIF and WebP"
+        elif len(data) > TEXT_FILE_MAX_BYTES:
+            self.unread[path.name] = f"it is larger than {TEXT_FILE_MAX_BYTES // 1024} KiB"
+        else:
+            self.texts[path.name] = text
+
+    def drop_pictures(self, reason: str) -> None:
+        self.unread |= dict.fromkeys(self.pictures, reason)
+        self.pictures = {}
+
+    @property
+    def is_unreadable(self) -> bool:
+        """Whether nothing is left for the model. A file without a caption has its name as text."""
+        if self.texts or self.pictures or not self.unread:
+            return False
+        names = {"", *self.unread, *(Path(name).stem for name in self.unread)}
+        return re.sub(r"[^\w.-]", "_", self.prompt.strip()).lstrip(".-") in names
+
+    def format_text(self, about_pictures: str) -> str:
+        parts = [f"Message from {self.sender}:\n{self.prompt}" if self.sender else self.prompt]
+        for name, text in self.texts.items():
+            parts.append(f"[Attached file {name}]\n{text}\n[End of {name}]")
+        parts += [f"[Attached picture {name}. {about_pictures}]" for name in self.pictures]
+        parts += [f"[You cannot see the attached {name}. Do not guess.]" for name in self.unread]
+        return "\n\n".join(filter(None, parts))
+
+    def format_content(self) -> Content:
+        text = self.format_text("If you cannot see it, say so.")  # a server may drop it silently
+        parts = [{"type": "image_url", "image_url": {"url": url}} for url in self.pictures.values()]
+        return [{"type": "text", "text": text}, *parts] if parts else text
+
+    def list_notes(self) -> list[str]:
+        return [f"(I cannot read `{name}`: {reason}.)" for name, reason in self.unread.items()]
+
+
+def decode_text(data: bytes) -> str | None:
+    """Return a file's text, or None if it is binary or in an unknown encoding."""
+    encodings = [name for marks, name in _BYTE_ORDER_MARKS.items() if data.startswith(marks)]
+    for name, high_bytes in (("utf-16-le", data[1::2]), ("utf-16-be", data[::2])):
+        if high_bytes.count(0) > 0.9 * len(high_bytes):  # Latin text without a byte order mark
+            encodings.append(name)
+    encodings.append("utf-8-sig")
+    if len(data.decode("ascii", errors="ignore")) > 0.8 * len(data):
+        encodings.append("cp1252")
+    for encoding in encodings:
+        with contextlib.suppress(UnicodeDecodeError):
+            text = data.decode(encoding)
+            return None if re.search(r"\A%PDF-|[\x00-\x06\x0e-\x19]", text) else text
+    return None
+
+
+def read_message(prompt: str) -> Message:
+    sender = os.environ.get("CORRAL_SENDER", "") if os.environ.get("CORRAL_GROUP") else ""
+    message = Message(prompt, sender)
+    directory = os.environ.get("CORRAL_ATTACHMENTS_DIR")
+    for path in sorted(Path(directory).iterdir()) if directory else ():
+        try:
+            message.add_file(path)
+        except OSError:
+            message.unread[path.name] = "it could not be opened"
+    return message
+
+
+# ---- the history --------------------------------------------------------------------------------
+
+
+def load(path: Path) -> list[Exchange] | None:
+    """Return the usable exchanges, or None if the file is damaged."""
+    stored = parse_json(path.read_bytes()) if path.exists() else []
+    if not isinstance(stored, list):
+        return None
+    history = []
+    for exchange in stored:
+        match exchange:
+            case {"user": str(), "assistant": str(text)}:
+                if (text := remove_reasoning(text)).strip():  # earlier releases stored reasoning
+                    history.append(exchange | {"assistant": text})
+    return history
 
 
 def save(path: Path, history: list[Exchange]) -> None:
@@ -66,19 +489,136 @@ def save(path: Path, history: list[Exchange]) -> None:
     scratch.replace(path)
 
 
-def reply(options: argparse.Namespace, prompt: str) -> str:
-    if "CORRAL_CHANNEL_DIR" not in os.environ:  # started by hand
-        return complete(options, [], prompt)
-    if os.environ.get("CORRAL_GROUP") and (sender := os.environ.get("CORRAL_SENDER")):
-        prompt = f"Message from {sender}:\n{prompt}"
-    path, turn = Path(os.environ["CORRAL_CHANNEL_DIR"], "chat.json"), os.environ["CORRAL_TURN_ID"]
-    history: list[Exchange] = json.loads(path.read_bytes()) if path.exists() else []
-    if history and history[-1]["turn"] == turn:  # a resumed turn that had already finished
-        return history[-1]["assistant"]
-    text = complete(options, history, prompt)
-    if text.strip():
-        save(path, [*history, {"turn": turn, "user": prompt, "assistant": text}])
+# ---- a turn -------------------------------------------------------------------------------------
+
+_CLEAR = re.compile(r"(\s*/(clear|new|reset)(\s+|\Z))+", re.IGNORECASE)
+_COMMAND = re.compile(r"(!model|!mode|!usage|!projects?|/compact)([ \t][^\n]*)?", re.IGNORECASE)
+CUT_NOTE = "(This answer was cut off: the model reached its context or output limit.)"
+FILTER_NOTE = "(The model server's content filter cut off this answer.)"
+PARTLY_READ_NOTE = "(The prompt is too long for the model's context: it read only a part.)"
+DAMAGED_NOTE = "(The saved history was damaged, so this is a new conversation.)"
+_PICTURE_REASONS = {
+    NO_PICTURES: NO_PICTURES,
+    TOO_LONG: "the picture is too large for the model",
+    REJECTED: "the model server did not accept the picture",
+    FAILED: "the model server could not process the picture",
+}
+
+
+def run_command(prompt: str, model: str, history: list[Exchange]) -> str | None:
+    """Return the reply to a command, or None if the prompt is for the model."""
+    if not (command := _COMMAND.fullmatch(prompt.strip())):
+        return None
+    match command[1].lower():
+        case "!model":
+            return f"The model is `{model}`. It cannot be changed here; the operator chooses it."
+        case "!usage":
+            usage = history[-1].get("usage") if history else None
+            last = f"Last turn: {usage}" if usage else "The server has reported no token usage"
+            return f"- {last}\n- Exchanges in the history: {len(history)}"
+        case "/compact":
+            return "`/compact` is not supported. Old messages are dropped when the context is full."
+    return f"`{command[1].lower()}` is not supported by this chat agent."
+
+
+def ask(model: Model, history: list[Exchange], message: Message) -> tuple[Answer, list[Exchange]]:
+    """Ask with the pictures, and if the server refuses that, without them."""
+    if message.pictures:
+        try:
+            return model.answer(history, message.format_content())
+        except ChatError as error:
+            if error.cause not in _PICTURE_REASONS:
+                raise
+            message.drop_pictures(_PICTURE_REASONS[error.cause])
+            if error.cause == FAILED and message.is_unreadable and "image" not in error.detail:
+                raise  # no second request can show that the picture is the problem
+    if message.is_unreadable:
+        return Answer(""), history
+    return model.answer(history, message.format_content())
+
+
+def converse(
+    model: Model, history: list[Exchange], message: Message
+) -> tuple[str, Exchange | None]:
+    """Return the reply, and the exchange to remember. Shortens `history` to what has fitted."""
+    try:
+        answer, history[:] = ask(model, history, message)
+    except ChatError as error:
+        if error.cause != FILTERED:
+            raise
+        answer = Answer("", is_filtered=True)
+    notes, text = message.list_notes(), answer.text
+    if not text:
+        # What the sender can put right is a reply. A failure would count against the agent.
+        if answer.is_filtered:
+            return f"(No answer: {FILTERED}.)", None
+        if message.is_unreadable:
+            return "\n\n".join(notes), None
+        raise ChatError(NO_ROOM if answer.is_cut else BLANK)
+    user = message.format_text("You saw it for your next answer only.")
+    exchange = {"user": user, "assistant": text}
+    if answer.input_tokens:
+        read, written = answer.input_tokens, answer.output_tokens
+        exchange["usage"] = f"{read:,} input and {written:,} output tokens"
+    # Ollama truncates a prompt silently. A word is at least one token, and no context is tiny.
+    if 500 < answer.input_tokens < len(user.split()):
+        notes.append(PARTLY_READ_NOTE)
+    if answer.is_cut or answer.is_filtered:
+        fence = "\n```" if len(re.findall(r"(?m)^ *```", text)) % 2 else ""
+        text = f"{text.rstrip()}{fence}\n\n{CUT_NOTE if answer.is_cut else FILTER_NOTE}"
+    return "\n\n".join([*notes, text]), exchange
+
+
+def run_turn(options: argparse.Namespace, prompt: str) -> str:
+    """Return the reply, after saving the history. Raises `ChatError` and `OSError`."""
+    directory, turn = os.environ.get("CORRAL_CHANNEL_DIR"), os.environ.get("CORRAL_TURN_ID", "")
+    path = Path(directory, "chat.json") if directory else None  # None if started by hand
+    stored = load(path) if path else []
+    history, notes = stored or [], []
+    if turn and history and history[-1].get("turn") == turn:  # resumed after it had finished
+        return history[-1].get("reply") or history[-1]["assistant"]
+    if path and stored is None:
+        path.replace(path.with_suffix(".damaged"))
+        notes.append(DAMAGED_NOTE)
+    if clear := _CLEAR.match(prompt):
+        history, notes, prompt = [], ["Started a new conversation."], prompt[clear.end() :]
+        if path:
+            save(path, history)
+        if not (prompt or os.environ.get("CORRAL_ATTACHMENTS_DIR")):
+            return notes[0]
+    if text := run_command(prompt, options.model, history):
+        return "\n\n".join([*notes, text])
+    text, exchange = converse(Model(options), history, read_message(prompt))
+    text = "\n\n".join([*notes, text])
+    if path and exchange:
+        shown = {"reply": text} if text != exchange["assistant"] else {}
+        save(path, [*history, {"turn": turn, **exchange, **shown}])
     return text
+
+
+@contextlib.contextmanager
+def _raising_network_errors() -> Iterator[None]:
+    """Callers of `complete` and `reply` catch urllib's errors."""
+    try:
+        yield
+    except ChatError as error:
+        raise (error.__cause__ or error) from None
+
+
+def complete(options: argparse.Namespace, history: list[Exchange], prompt: str) -> str:
+    """Return one reply to a history of the caller's. `options` has `url`, `model` and `system`."""
+    with _raising_network_errors():
+        return converse(Model(options), list(history), Message(prompt))[0]
+
+
+def reply(options: argparse.Namespace, prompt: str) -> str:
+    """Run a turn from another program."""
+    with _raising_network_errors():
+        return run_turn(options, prompt)
+
+
+def _time_out(*_: object) -> NoReturn:
+    raise ChatError(TIMED_OUT)
 
 
 def main() -> None:
@@ -86,16 +626,21 @@ def main() -> None:
     url = os.environ.get("OPENAI_BASE_URL")
     parser.add_argument("--url", default=url, required=not url, help="default: $OPENAI_BASE_URL")
     parser.add_argument("--model", required=True)
-    parser.add_argument("--system", help="a system prompt")
+    parser.add_argument("--system", help="a system prompt; --system=TEXT if it begins with a dash")
     options = parser.parse_args()
+    prompt = sys.stdin.buffer.read().decode(errors="replace")
+    # A socket's timeout is not enough: a server may send keep-alive whitespace for ever.
+    signal.signal(signal.SIGALRM, _time_out)
+    signal.setitimer(signal.ITIMER_REAL, read_time_limit_s())
     try:
-        text = reply(options, sys.stdin.buffer.read().decode(errors="replace"))
-    except urllib.error.HTTPError as error:
-        sys.exit(f"{options.url}: HTTP {error.code}: {error.read(1000).decode(errors='replace')}")
-    except (urllib.error.URLError, http.client.HTTPException, ConnectionError) as error:
-        sys.exit(f"cannot reach the model server {options.url}: {error}")
-    except (ValueError, LookupError, TypeError):
-        sys.exit(f"{endpoint(options.url)} did not return a chat completion; check the URL")
+        text = run_turn(options, prompt)
+    except ChatError as error:
+        detail = error.detail.replace(key, "[key]") if (key := read_key()) else error.detail
+        sys.exit(f"{options.url}: {detail or error.cause}\ncorral-cause: {error.cause}")
+    except OSError as error:
+        sys.exit(f"{error}\ncorral-cause: cannot read or save the conversation; ask the operator")
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
     sys.stdout.buffer.write(text.encode(errors="replace"))
 
 

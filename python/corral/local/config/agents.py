@@ -30,6 +30,7 @@ class LocalKeys(BaseModel):
     preset: str | None = None
     model_url: str | None = None
     model: str | None = None
+    system: str | None = None
     working_directory: str | None = None
     env: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
@@ -90,7 +91,10 @@ def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[
             raise ConfigError("model_url: needs model, and neither command nor preset")
         if problem := own_agent.find_url_problem(local.model_url):
             raise ConfigError(f"model_url: {problem}")
-        runner["command"] = own_agent.build_chat_command(local.model_url, local.model)
+        command = own_agent.build_chat_command(local.model_url, local.model)
+        runner["command"] = own_agent.set_system_prompt(command, local.system or "")
+    elif local.system is not None:
+        raise ConfigError("system: needs model_url and model")
     if isinstance(given.get("environment"), dict):
         given["environment"] = runner.get("environment", {}) | given["environment"]
     runner |= given
@@ -137,6 +141,12 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
     match agent.runner.get("command"):
         case [_, "-IS", _, "--url", url, "--model", model] as command if agent.is_chat:
             table |= {"model_url": url, "model": model}
+            implied["command"] = command
+        case [_, "-IS", _, "--url", url, "--model", model, last] as command if (
+            agent.is_chat and last.startswith(own_agent.SYSTEM_OPTION)
+        ):
+            system = last.removeprefix(own_agent.SYSTEM_OPTION)
+            table |= {"model_url": url, "model": model, "system": system}
             implied["command"] = command
     table |= {key: value for key, value in agent.runner.items() if implied.get(key) != value}
     table["working_directory"] = agent.directory

@@ -23,6 +23,8 @@ from corral.local.stack import projects
 
 FILE_NAME: Final = "agent.json"
 TURN_TIMEOUT_S: Final = 3_600
+SYSTEM_OPTION: Final = "--system="  # one word, because a prompt may begin with a dash
+SYSTEM_MAX_BYTES: Final = 100_000  # Linux limits an argument to 128 KiB
 INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR")
 _ENV_LINE: Final = re.compile(
     r"""(?:export\s+)?([A-Za-z_]\w*)\s*=\s*"""
@@ -158,6 +160,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--late-output", action="store_true", help="also without --bridge, let it post unasked")
     add("--model-url", type=http_url, metavar="URL", help="chat with an OpenAI-compatible server")
     add("--model", metavar="NAME", help="the model for --model-url")
+    add("--system", metavar="TEXT", help="the system prompt for --model-url; '' removes it")
     add("--env", action="append", default=[], metavar="NAME", help="pass on a variable; repeatable")
     add("--env-file", action="append", default=[], metavar="FILE", help="pass on NAME=value lines")
 
@@ -204,6 +207,10 @@ def read_options(
         if agent is None:
             raise UsageError("--late-output needs an agent", hint="add: -- COMMAND")
         agent = replace(agent, late_output=True)
+    if (system := getattr(given, "system", None)) is not None:
+        if agent is None or not agent.is_chat:
+            raise UsageError("--system needs --model-url and --model")
+        agent.runner["command"] = set_system_prompt(agent.runner["command"], system)
     if settings := _read_acp_settings(given):
         if agent is None or agent.runner["kind"] != "acp":
             flags = (
@@ -287,6 +294,23 @@ def _runner(given: argparse.Namespace, command: Sequence[str]) -> dict[str, Any]
 def build_chat_command(url: str, model: str) -> list[str]:
     chat = str(Path(__file__).parents[1] / "agents" / "chat.py")
     return [sys.executable, "-IS", chat, "--url", url, "--model", model]
+
+
+def set_system_prompt(command: Sequence[str], system: str) -> list[str]:
+    """Return the chat agent's command with this system prompt. A blank one is left out."""
+    if "\0" in system or len(system.encode(errors="replace")) > SYSTEM_MAX_BYTES:
+        raise ConfigError(f"system: must be text of at most {SYSTEM_MAX_BYTES} bytes")
+    words = [word for word in command if not word.startswith(SYSTEM_OPTION)]
+    return [*words, SYSTEM_OPTION + system] if system.strip() else words
+
+
+def join_system_option(argv: Sequence[str]) -> list[str]:
+    """Join `--system` and its value, which argparse would take for an option after a dash."""
+    words = list(argv)
+    while "--system" in words[:-1]:
+        index = words.index("--system")
+        words[index : index + 2] = [SYSTEM_OPTION + words[index + 1]]
+    return words
 
 
 def save(agent: OwnAgent, directory: Path) -> None:

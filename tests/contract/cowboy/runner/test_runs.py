@@ -29,7 +29,8 @@ def environment_of(dump: bytes) -> dict[bytes, bytes]:
 
 
 def test_a_run_gets_exactly_its_environment(world: World) -> None:
-    world.program("/usr/bin/env", "-0", environment={"MODEL": "größer", "LANG": "de_DE.UTF-8"})
+    environment = {"MODEL": "größer", "LANG": "de_DE.UTF-8"}
+    world.program("/usr/bin/env", "-0", environment=environment, turn_timeout_s=604_800)
     daemon = world.up()
     result = daemon.run(
         "scout.a2a.1.5-0",
@@ -49,6 +50,7 @@ def test_a_run_gets_exactly_its_environment(world: World) -> None:
         b"CORRAL_AGENT": b"scout",
         b"CORRAL_SOURCE": b"a2a",
         b"CORRAL_TURN_ID": b"scout.a2a.1.5-0",
+        b"CORRAL_TURN_TIMEOUT_S": b"604800",
         b"CORRAL_ENTRY_ID": b"5-0",
         b"CORRAL_SENDER": "Ädä\n".encode(),
         b"CORRAL_SESSION_ID": b"00ff",

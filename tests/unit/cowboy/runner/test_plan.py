@@ -111,6 +111,7 @@ def test_missing_fields_set_no_variable() -> None:
         b"CORRAL_SESSION_UUID",
         b"CORRAL_SOURCE",
         b"CORRAL_TURN_ID",
+        b"CORRAL_TURN_TIMEOUT_S",
         b"LANG",
         b"PATH",
     ]

@@ -1,0 +1,292 @@
+"""Turns of the built-in chat agent, against the documented responses of several servers."""
+
+import argparse
+import email.utils
+import json
+import time
+import urllib.error
+import uuid
+from types import SimpleNamespace
+
+import pytest
+
+from corral.local.agents import chat
+from tests.contract.local.test_chat_agent import completion, model_api
+
+pytestmark = pytest.mark.quick
+
+PNG = b"\x89PNG\r\n\x1a\n" + bytes(20)
+HELLO = completion("Hello.")
+
+
+def failure(status, message="", **fields):
+    return status, {"error": {"message": message, **fields}}
+
+
+class Conversation:
+    """The server gives `responses` in order, and repeats the last. Delays take no real time."""
+
+    def __init__(self, folder, monkeypatch):
+        self.folder, self.file, self._patch = folder, folder / "chat.json", monkeypatch
+        self.responses, self.delays, self.requests, self.headers = [HELLO], [], [], {}
+        self.options = argparse.Namespace(url="", model="m", system=None)
+        clock = SimpleNamespace(monotonic=lambda: sum(self.delays), sleep=self.delays.append)
+        clock.time = time.time
+        monkeypatch.setattr(chat, "time", clock)
+        monkeypatch.setenv("CORRAL_CHANNEL_DIR", str(folder))
+        monkeypatch.setenv("OPENAI_API_KEY", "dummy")
+
+    def respond(self, body):
+        self.headers = body["headers"]
+        response = self.responses.pop(0) if self.responses[1:] else self.responses[0]
+        return response(body["messages"]) if callable(response) else response
+
+    def store(self, count):
+        old = [{"turn": str(n), "user": f"q{n}", "assistant": f"a{n}"} for n in range(count)]
+        self.file.write_text(json.dumps(old))
+
+    def remembered(self):
+        return [exchange["user"] for exchange in json.loads(self.file.read_text())]
+
+    def say(self, text, *responses, files=None, turn=None):
+        self.responses = list(responses or [HELLO])
+        self.requests.clear()
+        self._patch.setenv("CORRAL_TURN_ID", turn or uuid.uuid4().hex)
+        self._patch.delenv("CORRAL_ATTACHMENTS_DIR", raising=False)
+        if files:
+            (directory := self.folder / uuid.uuid4().hex).mkdir()
+            self._patch.setenv("CORRAL_ATTACHMENTS_DIR", str(directory))
+            for name, data in files.items():
+                (directory / name).write_bytes(data)
+        return chat.run_turn(self.options, text)
+
+    def fail(self, *responses, **arguments):
+        with pytest.raises(chat.ChatError) as caught:
+            self.say("hi", *responses, **arguments)
+        return caught.value.cause
+
+
+@pytest.fixture
+def talk(tmp_path, monkeypatch):
+    conversation = Conversation(tmp_path, monkeypatch)
+    with model_api(conversation.respond) as (conversation.options.url, conversation.requests):
+        yield conversation
+
+
+@pytest.mark.parametrize(
+    "overflow",
+    [
+        completion("The ans", "length"),
+        completion("<think>Well", "length"),
+        completion(None, "length", reasoning_content="Well"),
+        failure(400, "the request exceeds the available context size, try increasing it"),
+        failure(500, "Context size has been exceeded."),
+        failure(400, code="context_length_exceeded"),
+        failure(200, "This endpoint's maximum context length is 4096 tokens.", code=400),
+        (400, {"object": "error", "message": "longer than the maximum model length of 512"}),
+        (400, {"error": "Trying to keep the first 5000 tokens when context the overflows. "
+               "However, the model is loaded with context length of only 4096 tokens"}),
+        (413, b"<html>nginx</html>"),
+    ],
+)  # fmt: skip
+def test_the_history_is_shortened_until_the_answer_fits_and_stays_short(talk, overflow):
+    talk.store(8)
+    assert talk.say("hi", lambda messages: overflow if len(messages) > 5 else HELLO) == "Hello."
+    assert talk.remembered() == ["q6", "q7", "hi"]
+
+
+def test_an_answer_that_stays_cut_is_marked_also_when_the_turn_is_resumed(talk):
+    talk.store(8)
+    marked = f"```\ncode\n```\n\n{chat.CUT_NOTE}"
+    assert talk.say("hi", completion("```\ncode", "length", (900, 512)), turn="t") == marked
+    assert len(talk.requests) == 2  # equal lengths show an output limit
+    assert len(talk.remembered()) == 9
+    assert (talk.say("hi", turn="t"), talk.requests) == (marked, [])
+    talk.say("more")
+    assert talk.requests[0][-2] == "```\ncode"
+
+
+def test_a_cut_answer_survives_a_failure_of_the_next_attempt(talk):
+    talk.store(1)
+    assert talk.say("hi", completion("Half", "length"), failure(401)) == f"Half\n\n{chat.CUT_NOTE}"
+
+
+@pytest.mark.parametrize(
+    ("content", "shown"),
+    [
+        ("<think>\nHm.\n</think>\n\nYes.", "Yes."),
+        (" <think></think><think>Is `</think>` next?</think>Yes.", "Yes."),
+        ("Hm, so\n</think>\n\nYes.", "Yes."),
+        ("Hm</think>Yes.", "Yes."),
+        ("[THINK]Hm[/THINK]Yes.", "Yes."),
+        ([{"type": "thinking", "text": "Hm"}, {"type": "text", "text": "Yes."}], "Yes."),
+        ("<think>Hm.</think>Write <think>this</think>.", "Write <think>this</think>."),
+        ("It starts with <think> and goes on.", None),
+        ("It is `</think>`, so write </think> last.", None),
+        ("Like this:\n```\nHm\n</think>\n```", None),
+        ("    indented code", None),
+    ],
+)
+def test_reasoning_is_removed_and_other_text_is_kept(talk, content, shown):
+    assert talk.say("hi", completion(content)) == (shown or content)
+    talk.say("again")
+    assert talk.requests == [["hi", shown or content, "again"]]
+
+
+def test_refusals_and_filters_are_replies(talk):
+    assert talk.say("hi", completion(None, refusal="I will not.")) == "I will not."
+    assert talk.say("hi", completion("Ha", "content_filter")) == f"Ha\n\n{chat.FILTER_NOTE}"
+    assert chat.FILTERED in talk.say("hi", completion(None, "content_filter"))
+    assert chat.FILTERED in talk.say("hi", failure(403, "Your input was flagged", code=403))
+
+
+@pytest.mark.parametrize(
+    ("response", "cause", "requests"),
+    [
+        (failure(401, "Invalid API Key"), chat.BAD_KEY, 1),
+        (failure(403), chat.FORBIDDEN, 1),
+        (failure(402), chat.NO_CREDIT, 1),
+        (failure(429, type="insufficient_quota"), chat.NO_CREDIT, 1),
+        (failure(404, 'model "m" not found, try pulling it first'), chat.NO_MODEL, 1),
+        (failure(400, "m is not a valid model ID"), chat.NO_MODEL, 1),
+        (failure(400, "Roles must alternate", input="the context length"), chat.REJECTED, 1),
+        (failure(500, "context deadline exceeded"), chat.FAILED, 4),
+        (failure(400, "prompt is too long"), chat.TOO_LONG, 3),
+        (failure(200, "Insufficient credits", code=402), chat.NO_CREDIT, 1),
+        (failure(200, "Slow down", code=429), chat.RATE_LIMITED, 4),
+        ((200, {"choices": [{"message": {"content": "Ha"}, "error": {"code": 502}}]}),
+         chat.FAILED, 1),
+        (completion("Half", "error"), chat.FAILED, 1),
+        (completion("", reasoning="Hm"), chat.BLANK, 2),
+        (completion("<think>Hm", "length"), chat.NO_ROOM, 3),
+        ((200, b'\n\n{"choices": ['), chat.BROKEN_OFF, 4),
+        ((200, b"<html>"), chat.BAD_URL, 1),
+        ((200, {"error": "Unexpected endpoint or method."}), chat.BAD_URL, 1),
+        ((404, b"404 page not found"), chat.BAD_URL, 1),
+        ((302, b"", {"Location": "/elsewhere"}), chat.REDIRECTED, 1),
+        ((429, b"", {"Retry-After": "3600"}), chat.RATE_LIMITED, 1),
+    ],
+)  # fmt: skip
+def test_a_failure_has_its_cause_and_keeps_the_history(talk, response, cause, requests):
+    talk.store(2)
+    assert (talk.fail(response), len(talk.requests)) == (cause, requests)
+    assert talk.remembered() == ["q0", "q1"]
+
+
+def test_a_server_that_is_down_is_named(talk):
+    with model_api(None) as (talk.options.url, _):
+        pass
+    assert talk.fail() == chat.UNREACHABLE
+
+
+def test_retries_wait_as_long_as_the_server_asks(talk):
+    date = email.utils.formatdate(time.time() + 300, usegmt=True)
+    busy = [(429, b"", {"Retry-After": after}) for after in ("7", "soon", date)]
+    assert talk.say("hi", *busy, (200, b"\n \n" + json.dumps(HELLO[1]).encode())) == "Hello."
+    assert talk.delays == [7, 1, pytest.approx(300, abs=60)]
+
+
+def test_a_loading_model_is_awaited_until_just_before_the_timeout(talk, monkeypatch):
+    monkeypatch.setenv("CORRAL_TURN_TIMEOUT_S", "200")
+    assert talk.fail(failure(503, "Loading model")) == chat.LOADING
+    assert 180 < sum(talk.delays) < 200
+
+
+@pytest.mark.parametrize(
+    "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252"]
+)
+def test_a_text_file_reaches_the_model(talk, encoding):
+    assert talk.say("a.txt", files={"a.txt": "The café opens.".encode(encoding)}) == "Hello."
+    assert "\nThe café opens.\n" in talk.requests[0][0]
+
+
+@pytest.mark.parametrize(
+    "data", [b"OggS\0\x02", b"%PDF-1.4\n", b"x" * 300_000, PNG + bytes(9 << 20)], ids=range(4)
+)
+def test_the_sender_is_told_of_a_file_that_cannot_be_read(talk, data):
+    alone = talk.say("My file.bin", files={"My_file.bin": data})
+    assert (alone.startswith("(I cannot read `My_file.bin`: "), talk.requests) == (True, [])
+    assert talk.say("What is it?", files={"My_file.bin": data}) == f"{alone}\n\nHello."
+    assert "You cannot see" in talk.requests[0][0]
+
+
+def test_a_picture_is_sent_once(talk):
+    assert talk.say("What is it?", files={"a": PNG}) == "Hello."
+    assert talk.requests[0][0][1]["image_url"]["url"].startswith("data:image/png;base64,iVBOR")
+    talk.say("And now?")
+    assert "base64" not in str(talk.requests)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        failure(500, "image input is not supported - hint: you may need to provide the mmproj"),
+        failure(404, "No endpoints found that support image input"),
+        failure(400, "m is not a multimodal model"),
+        failure(400, "content must be a string"),
+        (413, b""),
+    ],
+)
+def test_the_sender_is_told_of_a_picture_that_the_model_refuses(talk, refusal):
+    def respond(messages):
+        return HELLO if isinstance(messages[-1]["content"], str) else refusal
+
+    talk.store(2)
+    alone = talk.say("a.png", respond, files={"a.png": PNG})
+    assert alone.startswith("(I cannot read `a.png`: ")
+    assert talk.say("What is it?", respond, files={"a.png": PNG}) == f"{alone}\n\nHello."
+    assert talk.remembered()[:2] == ["q0", "q1"]
+
+
+def test_a_prompt_that_the_server_truncates_silently_is_marked(talk):
+    assert chat.PARTLY_READ_NOTE in talk.say("word " * 5000, completion("Hi.", tokens=(2048, 2)))
+    assert talk.say("word " * 2000, completion("Hi.", tokens=(2048, 2))) == "Hi."
+
+
+def test_commands_do_not_reach_the_model_even_in_a_group(talk, monkeypatch):
+    monkeypatch.setenv("CORRAL_GROUP", "1")
+    monkeypatch.setenv("CORRAL_SENDER", "@ann:example.org")
+    talk.say("hi", completion("Hello.", tokens=(1200, 34)))
+    for command, part in {
+        "!usage": "1,200 input and 34 output tokens",
+        "!Model big\n": "`m`. It cannot be changed",
+        "!mode plan": "not supported",
+        "!project": "not supported",
+        "/compact": "not supported",
+        "/clear": "Started a new conversation.",
+    }.items():
+        assert (part in talk.say(command), talk.requests) == (True, [])
+    assert talk.remembered() == []
+    talk.store(2)
+    assert talk.say("/new !models?") == "Started a new conversation.\n\nHello."
+    assert talk.requests == [["Message from @ann:example.org:\n!models?"]]
+
+
+def test_reasoning_and_blank_answers_in_a_stored_history_are_left_out(talk):
+    answers = ["<think>Hm</think>Yes.", "<think>Hm", " ", None]
+    talk.file.write_text(json.dumps([{"turn": "", "user": "q", "assistant": a} for a in answers]))
+    talk.say("hi")
+    assert talk.requests == [["q", "Yes.", "hi"]]
+
+
+def test_a_damaged_history_is_set_aside(talk):
+    talk.file.write_bytes(b'[{"turn": "\xff')
+    assert talk.say("hi") == f"{chat.DAMAGED_NOTE}\n\nHello."
+    assert talk.file.with_suffix(".damaged").read_bytes() == b'[{"turn": "\xff'
+    assert talk.say("hi") == "Hello."
+
+
+def test_the_released_functions_return_text_and_raise_urllibs_errors(talk):
+    talk.options.system = "Rhyme."
+    assert (
+        chat.complete(talk.options, [{"turn": "", "user": "q", "assistant": "a"}], "hi") == "Hello."
+    )
+    assert talk.requests == [["Rhyme.", "q", "a", "hi"]]
+    assert (talk.headers["User-Agent"], talk.headers["Authorization"]) == (
+        "corral-chat",
+        "Bearer dummy",
+    )
+    talk.responses = [failure(401, "No")]
+    with pytest.raises(urllib.error.HTTPError) as caught:
+        chat.reply(talk.options, "hi")
+    assert b"No" in caught.value.read()
