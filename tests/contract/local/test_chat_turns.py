@@ -121,6 +121,8 @@ def test_a_cut_answer_survives_a_failure_of_the_next_attempt(talk):
         ("[THINK]Hm[/THINK]Yes.", "Yes."),
         ([{"type": "thinking", "text": "Hm"}, {"type": "text", "text": "Yes."}], "Yes."),
         ("<think>Hm.</think>Write <think>this</think>.", "Write <think>this</think>."),
+        ("One.\n<think>\nHm\n</think>\nTwo.", "One.\nTwo."),
+        ("```\n<think>\nHm\n</think>\n```", None),
         ("It starts with <think> and goes on.", None),
         ("It is `</think>`, so write </think> last.", None),
         ("Like this:\n```\nHm\n</think>\n```", None),
@@ -131,6 +133,11 @@ def test_reasoning_is_removed_and_other_text_is_kept(talk, content, shown):
     assert talk.say("hi", completion(content)) == (shown or content)
     talk.say("again")
     assert talk.requests == [["hi", shown or content, "again"]]
+
+
+@pytest.mark.parametrize("text", ["<think> opens it.", "It ends with:\n</think>\n\nThat is all."])
+def test_an_answer_to_a_question_about_the_tags_is_kept_whole(talk, text):
+    assert talk.say("What is <think>?", completion(text)) == text
 
 
 def test_refusals_and_filters_are_replies(talk):

@@ -159,6 +159,7 @@ _REASONING_START = re.compile(r"\s*(?:<(think|thinking)>|\[THINK\])")
 _UNOPENED_END = re.compile(
     r"(?:^|[.!?]) *</think>|(?<=[^\s`\"'(*])</think>|</think>\n\n", re.MULTILINE
 )
+_CODE_OR_REASONING = re.compile(r"(?ms)(?P<code>```.*?(```|\Z))|^<think>\n.*?(</think>\s*|\Z)")
 
 
 @dataclass
@@ -174,21 +175,26 @@ class Answer:
         return (self.output_tokens or len(self.text)) if self.text else 0
 
 
-def remove_reasoning(text: str, *, may_be_unopened: bool = True) -> str:
-    """Remove the reasoning before an answer. Tags within the answer are its own text."""
-    if may_be_unopened and (end := _UNOPENED_END.search(text)):
+def remove_reasoning(text: str, prompt: str, *, is_separate: bool = False) -> str:
+    """Remove reasoning. `is_separate`: the server has moved it to a field of its own."""
+    is_subject = "think>" in prompt  # the answer may well quote the tags
+    while start := _REASONING_START.match(text):
+        tag = re.escape(f"</{start[1]}>" if start[1] else "[/THINK]")
+        end = re.search(f"(?<!`){tag}|{tag}(?!`)", text)
+        if not end and is_subject and text.startswith(" ", start.end()):
+            break
+        text, is_separate = text[end.end() :].lstrip() if end else "", True
+    if is_subject:
+        return text
+    if not is_separate and (end := _UNOPENED_END.search(text)):
         # Some chat templates put the opening tag into the prompt.
         before = text[: end.start()]
         if "<think>" not in before and before.count("```") % 2 == 0:
             text = text[end.end() :].lstrip()
-    while start := _REASONING_START.match(text):
-        tag = re.escape(f"</{start[1]}>" if start[1] else "[/THINK]")
-        end = re.search(f"(?<!`){tag}|{tag}(?!`)", text)
-        text = text[end.end() :].lstrip() if end else ""
-    return text
+    return _CODE_OR_REASONING.sub(lambda found: found["code"] or "", text)
 
 
-def read_answer(body: object) -> Answer:
+def read_answer(body: object, prompt: str) -> Answer:
     """Read a 200 response. Raises `ChatError`."""
     match body:
         case {"error": error} if error:
@@ -205,7 +211,7 @@ def read_answer(body: object) -> Answer:
             raise ChatError(BAD_URL, f"the response is {str(body)[:200]!r}")
     content = join_text(message.get("content")) or join_text(message.get("refusal"))
     is_separate = bool(message.get("reasoning_content") or message.get("reasoning"))
-    text = remove_reasoning(content, may_be_unopened=not is_separate)
+    text = remove_reasoning(content, prompt, is_separate=is_separate)
     finish = choice.get("finish_reason")
     answer = Answer(text if text.strip() else "", is_filtered=finish == "content_filter")
     answer.is_cut = finish in ("length", "model_length", "max_tokens")
@@ -255,8 +261,8 @@ def read_time_limit_s() -> float:
     return timeout_s - min(timeout_s / 3, 5)
 
 
-def post(url: str, body: bytes, timeout_s: float) -> Answer:
-    """Send one request. Raises `ChatError`."""
+def post(url: str, body: bytes, timeout_s: float) -> object:
+    """Send one request, and return the parsed response. Raises `ChatError`."""
     headers = {"Content-Type": "application/json", "User-Agent": "corral-chat"}
     if key := read_key():
         if not key.isascii():
@@ -281,7 +287,7 @@ def post(url: str, body: bytes, timeout_s: float) -> Answer:
     parsed = parse_json(data)
     if isinstance(parsed, str) and parsed.lstrip()[:1] in ("", "{"):
         raise ChatError(BROKEN_OFF, "the response is incomplete JSON", RETRY_BRIEFLY_S)
-    return read_answer(parsed)
+    return parsed
 
 
 def parse_json(data: bytes) -> object:
@@ -297,7 +303,8 @@ def read_http_error(error: urllib.error.HTTPError) -> ChatError:
     data = b""
     with error, contextlib.suppress(OSError, http.client.HTTPException):
         data = error.read(RESPONSE_MAX_BYTES)
-    error.read = io.BytesIO(data).read  # type: ignore[method-assign]  # for callers of `complete`
+    # Callers of `complete` get this error, and may read it again.
+    error.read = io.BytesIO(data).read  # type: ignore[method-assign,assignment]
     body = parse_json(data)
     if isinstance(body, dict):
         body = body.get("error") or body
@@ -327,7 +334,8 @@ class Model:
         while True:
             try:
                 left_s = max(self._deadline - time.monotonic(), 0.1)
-                return post(self._options.url, body.encode(), left_s)
+                response = post(self._options.url, body.encode(), left_s)
+                return read_answer(response, join_text(content))
             except ChatError as error:
                 delay_s, spent_s = max(backoff_s, error.retry_after_s), waited_s.get(error.cause, 0)
                 # The last attempt needs a moment too, or its cause would be the timeout.
@@ -469,8 +477,9 @@ def load(path: Path) -> list[Exchange] | None:
     history = []
     for exchange in stored:
         match exchange:
-            case {"user": str(), "assistant": str(text)}:
-                if (text := remove_reasoning(text)).strip():  # earlier releases stored reasoning
+            case {"user": str(prompt), "assistant": str(text)}:
+                text = remove_reasoning(text, prompt)  # earlier releases stored it
+                if text.strip():
                     history.append(exchange | {"assistant": text})
     return history
 
