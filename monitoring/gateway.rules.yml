@@ -9,7 +9,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The gateway has not written its metrics for a minute.
-          runbook: docs/runbooks/gateway-down.md
+          runbook: docs/runbooks/gateway.md#the-gateway-is-down
 
       - alert: GatewayLegBroken
         expr: gateway_leg_works == 0
@@ -17,7 +17,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The relay task {{ $labels.leg }} between the gateway and {{ $labels.agent }} is failing.
-          runbook: docs/runbooks/gateway-redis.md
+          runbook: docs/runbooks/gateway.md#redis-is-unusable
 
       - alert: GatewayDeliveryWaits
         expr: gateway_oldest_delivery_seconds > 60
@@ -25,7 +25,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A message for {{ $labels.agent }} has waited in the gateway for a minute.
-          runbook: docs/runbooks/gateway-redis.md
+          runbook: docs/runbooks/gateway.md#redis-is-unusable
 
       - alert: GatewayTaskUnanswered
         expr: gateway_oldest_task_seconds > 1800
@@ -33,14 +33,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A task of {{ $labels.agent }} has been open for 30 minutes.
-          runbook: docs/runbooks/gateway-task-old.md
+          runbook: docs/runbooks/gateway.md#a-task-does-not-finish
 
       - alert: GatewayTasksOverdue
         expr: increase(gateway_overdue_total[1h]) > 0
         labels: { severity: warning }
         annotations:
           summary: Gateway tasks timed out.
-          runbook: docs/runbooks/gateway-task-old.md
+          runbook: docs/runbooks/gateway.md#a-task-does-not-finish
 
       - alert: GatewayClientFull
         expr: gateway_open_tasks >= ignoring(client) group_left gateway_open_tasks_max
@@ -48,7 +48,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The client {{ $labels.client }} is at its open task limit; its messages are refused.
-          runbook: docs/runbooks/gateway-full.md
+          runbook: docs/runbooks/gateway.md#the-gateway-is-full
 
       - alert: GatewayFull
         expr: gateway_known_tasks >= gateway_tasks_max
@@ -56,7 +56,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The gateway is at its stored task limit and rejects new tasks.
-          runbook: docs/runbooks/gateway-full.md
+          runbook: docs/runbooks/gateway.md#the-gateway-is-full
 
       - alert: GatewayNearlyFull
         expr: gateway_known_tasks > 0.9 * gateway_tasks_max
@@ -64,14 +64,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The gateway is at 90% of its stored task limit.
-          runbook: docs/runbooks/gateway-full.md
+          runbook: docs/runbooks/gateway.md#the-gateway-is-full
 
       - alert: GatewayUnauthorized
         expr: increase(gateway_unauthorized_total[15m]) > 3
         labels: { severity: warning }
         annotations:
           summary: The gateway keeps receiving requests without a valid token.
-          runbook: docs/runbooks/gateway-unauthorized.md
+          runbook: docs/runbooks/gateway.md#a-token-is-rejected
 
       - alert: GatewayLogLarge
         expr: gateway_wal_bytes > 268435456
@@ -79,4 +79,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The write-ahead log of the gateway's tasks has more than 256 MiB.
-          runbook: docs/runbooks/wal-large.md
+          runbook: docs/runbooks/storage.md#a-write-ahead-log-is-large

@@ -16,7 +16,7 @@ PRODUCER = '{ systemd.services.my-mail-gateway.script = "true"; }'
 # The host that a page's fragments extend.
 CONTEXT = {
     "docs/how-to/add-agent.md": f"{PRESET} {SYNAPSE} {PRODUCER}",
-    "docs/how-to/live-session.md": f"{PRESET} {SYNAPSE}",
+    "docs/how-to/tamq-sessions.md#let-a-session-answer-messages": f"{PRESET} {SYNAPSE}",
     "docs/how-to/bridge.md": SYNAPSE,
 }
 

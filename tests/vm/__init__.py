@@ -1,1 +1,1 @@
-"""Tests that boot and kill VMs; see docs/explanation/vm-tests.md."""
+"""Tests that boot and kill VMs; see docs/how-to/crash-tests.md#vm-tests."""

@@ -6,7 +6,7 @@ import shlex
 import sys
 from pathlib import Path
 
-STORE_RUNBOOK = "docs/runbooks/store-does-not-open.md"
+STORE_RUNBOOK = "docs/runbooks/storage.md#a-store-does-not-open"
 
 
 def program(name: str = "corral") -> str:

@@ -164,7 +164,7 @@ def _advise(any_id: str, records: Records, chain: Chain) -> Advice:
             return Advice(
                 "Check what the interrupted run did. Then run it again, or end it.",
                 (f"cowboy turns release {words}", f"cowboy turns abandon {words}"),
-                f"{RUNBOOKS}/held-turn.md",
+                f"{RUNBOOKS}/cowboy.md#a-turn-is-held",
             )
     if job.get("resolved_at"):
         return Advice("Nothing: an operator has resolved it.")
@@ -172,7 +172,7 @@ def _advise(any_id: str, records: Records, chain: Chain) -> Advice:
         return Advice(
             "Check what the agent did, and tell the sender. Then record what you found.",
             (trace, f"a2a-bridge resolve {job['job_id']} --note 'what you found'"),
-            f"{RUNBOOKS}/bridge-job-unresolved.md",
+            f"{RUNBOOKS}/bridge.md#a-job-is-unresolved",
         )
     if _is_own_wake(records):
         return _advise_on_wake(any_id, records.wakes[any_id])

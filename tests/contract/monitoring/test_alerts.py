@@ -62,69 +62,69 @@ def event(
 CASES = {
     "CowboyMetricsStale": Case(
         series("written_timestamp_seconds", AGENT), "0+15x120 1800x120", "critical",
-        "The daemon of scout has not written its metrics for a minute.", "metrics-stale",
+        "The daemon of scout has not written its metrics for a minute.", "cowboy.md#the-daemon-is-down",
         labels=AGENT,
     ),
     "CowboySourceUnhealthy": Case(
         series("healthy", SOURCE), "1x120 0x120", "critical",
-        "Source a2a of scout is unhealthy.", "source-unhealthy",
+        "Source a2a of scout is unhealthy.", "cowboy.md#a-source-is-unhealthy",
     ),
     "CowboyPollStale": Case(
         series("last_poll_age_seconds", SOURCE), "60x120 61x120", "critical",
-        "Redis has not responded to a poll of scout/a2a for a minute.", "stuck-stream",
+        "Redis has not responded to a poll of scout/a2a for a minute.", "cowboy.md#a-stream-is-stalled",
     ),
     "CowboyRunnerDown": Case(
         series("runner_connected", AGENT), "1x120 0x120", "critical",
-        "The runner of scout is down, so no turn can start.", "runner-down",
+        "The runner of scout is down, so no turn can start.", "cowboy.md#the-runner-is-down",
         labels=AGENT,
     ),
     "CowboyAgentFailing": Case(
         series("failed_runs", SOURCE), "2x120 3x120", "critical",
-        "The last 3 runs of scout/a2a failed.", "agent-failing",
+        "The last 3 runs of scout/a2a failed.", "cowboy.md#an-agent-keeps-failing",
     ),
     "CowboyDiskNearlyFull": Case(
         series("disk_nearly_full", SOURCE), "0x120 1x120", "critical",
-        "The ledger's disk of scout is nearly full.", "disk-nearly-full", labels=AGENT,
+        "The ledger's disk of scout is nearly full.", "storage.md#a-disk-is-nearly-full", labels=AGENT,
     ),
     "CowboyMessageUnanswered": Case(
         series("oldest_unanswered_seconds", SOURCE), "1800x120 1801x120", "warning",
-        "A message to scout/a2a has had no reply for 30 minutes.", "missing-reply",
+        "A message to scout/a2a has had no reply for 30 minutes.", "missing-reply.md",
     ),
     "CowboyBacklogFull": Case(
         series("open_turns", SOURCE), "999x120 1000x120", "warning",
-        "scout/a2a has reached backlog_max and stopped reading.", "backlog-full",
+        "scout/a2a has reached backlog_max and stopped reading.", "cowboy.md#the-backlog-is-full",
     ),
     "CowboyTurnHeld": Case(
         series("turns", SOURCE | {"state": "held"}), "0x120 2x120", "warning",
-        "2 turns of scout/a2a wait for an operator.", "held-turn",
+        "2 turns of scout/a2a wait for an operator.", "cowboy.md#a-turn-is-held",
         labels=SOURCE | {"state": "held"},
     ),
     "CowboyRunsInterrupted": event(
         "interrupted", "warning", "Runs of scout/a2a are interrupted repeatedly.",
-        "runner-down", "5x120 5+1x10 15x110",
+        "cowboy.md#the-runner-is-down", "5x120 5+1x10 15x110",
     ),
     "CowboyTurnPoisoned": event(
-        "poisoned", "critical", "A turn of scout/a2a was interrupted on every attempt.", "poison"
+        "poisoned", "critical", "A turn of scout/a2a was interrupted on every attempt.", "cowboy.md#a-turn-is-poisoned"
     ),
     "CowboyOutboxRefused": event(
         "outbox_refused", "critical",
-        "The outbox of scout/a2a refuses replies (outbox_refused).", "outbox-refused",
+        "The outbox of scout/a2a refuses replies (outbox_refused).", "cowboy.md#redis-refuses-a-write",
     ),
     "CowboyAcknowledgementLost": event(
         "ack_short", "warning", "Acknowledgements of scout/a2a fail (ack_short).",
-        "acknowledgement-lost",
+        "cowboy.md#redis-refuses-a-write",
     ),
     "CowboyEntryLost": event(
         "trimmed", "warning", "Entries of scout/a2a are lost before cowboy reads them (trimmed).",
-        "entry-lost",
+        "cowboy.md#entries-are-lost",
     ),
     "CowboyRedisLostData": event(
         "incarnation_began", "critical", "The stream of scout/a2a was deleted or rolled back.",
-        "redis-lost-data",
+        "storage.md#redis-lost-data",
     ),
     "CowboyLedgerLogLarge": Case(
         series("ledger_wal_bytes", AGENT), f"{WAL_LIMIT}x120 {WAL_LIMIT + 1}x120", "warning",
-        "The ledger's write-ahead log of scout has more than 256 MiB.", "wal-large",
+        "The ledger's write-ahead log of scout has more than 256 MiB.", "storage.md#a-write-ahead-log-is-large",
         labels=AGENT,
     ),
 }  # fmt: skip
@@ -168,7 +168,7 @@ def test_the_commands_of_a_page_exist(page: Path) -> None:
 
 
 def test_symptoms_have_pages() -> None:
-    for symptom in ("missing-reply", "duplicate-reply", "stuck-stream", "poison", "lost-ledger"):
+    for symptom in ("missing-reply.md", "missing-reply.md#two-replies", "cowboy.md#a-stream-is-stalled", "cowboy.md#a-turn-is-poisoned", "storage.md#a-ledger-was-lost"):
         assert (RUNBOOKS / f"{symptom}.md").exists()
 
 

@@ -53,48 +53,48 @@ GATEWAY = Rules(
     {
         "GatewayMetricsStale": Case(
             WRITTEN, "0+15x120 1800x120", "critical",
-            "The gateway has not written its metrics for a minute.", "gateway-down",
+            "The gateway has not written its metrics for a minute.", "gateway.md#the-gateway-is-down",
         ),
         "GatewayLegBroken": Case(
             WORKS, "1x120 0x120", "critical",
             "The relay task publish between the gateway and scout is failing.",
-            "gateway-redis", LEG,
+            "gateway.md#redis-is-unusable", LEG,
         ),
         "GatewayDeliveryWaits": Case(
             DELIVERY, "60x120 61x120", "warning",
-            "A message for scout has waited in the gateway for a minute.", "gateway-redis", AGENT,
+            "A message for scout has waited in the gateway for a minute.", "gateway.md#redis-is-unusable", AGENT,
         ),
         "GatewayTaskUnanswered": Case(
             TASK, "1800x120 1801x120", "warning",
-            "A task of scout has been open for 30 minutes.", "gateway-task-old", AGENT,
+            "A task of scout has been open for 30 minutes.", "gateway.md#a-task-does-not-finish", AGENT,
         ),
         "GatewayTasksOverdue": Case(
             OVERDUE, "5x120 6x120", "warning",
-            "Gateway tasks timed out.", "gateway-task-old",
+            "Gateway tasks timed out.", "gateway.md#a-task-does-not-finish",
         ),
         "GatewayClientFull": Case(
             OPEN, "99x120 100x120", "warning",
             "The client bridge is at its open task limit; its messages are refused.",
-            "gateway-full", CLIENT,
+            "gateway.md#the-gateway-is-full", CLIENT,
         ),
         "GatewayFull": Case(
             KNOWN, "900x120 1000x120", "critical",
-            "The gateway is at its stored task limit and rejects new tasks.", "gateway-full",
+            "The gateway is at its stored task limit and rejects new tasks.", "gateway.md#the-gateway-is-full",
             also=frozenset({"GatewayNearlyFull"}),
         ),
         "GatewayNearlyFull": Case(
             KNOWN, "900x120 901x120", "warning",
-            "The gateway is at 90% of its stored task limit.", "gateway-full",
+            "The gateway is at 90% of its stored task limit.", "gateway.md#the-gateway-is-full",
         ),
         "GatewayUnauthorized": Case(
             UNAUTHORIZED, RISES, "warning",
             "The gateway keeps receiving requests without a valid token.",
-            "gateway-unauthorized",
+            "gateway.md#a-token-is-rejected",
         ),
         "GatewayLogLarge": Case(
             WAL, f"{WAL_LIMIT}x120 {WAL_LIMIT + 1}x120", "warning",
             "The write-ahead log of the gateway's tasks has more than 256 MiB.",
-            "wal-large",
+            "storage.md#a-write-ahead-log-is-large",
         ),
     },
 )  # fmt: skip
@@ -129,53 +129,53 @@ BRIDGE = Rules(
     {
         "BridgeDown": Case(
             LAST, "7x120 stale", "critical",
-            "No bridge is reporting metrics; mentions wait at the homeserver.", "bridge-down",
+            "No bridge is reporting metrics; mentions wait at the homeserver.", "bridge.md#the-bridge-is-down",
         ),
         "BridgeTransactionsRefused": Case(
             TRANSACTIONS, RISES, "critical",
             "The bridge keeps rejecting transactions (conflict); later events are blocked.",
-            "bridge-transactions-refused", REFUSED,
+            "bridge.md#transactions-are-rejected", REFUSED,
         ),
         "BridgeJobWaits": Case(
             oldest("pending"), "300x120 301x120", "warning",
-            "A job has been stalled in pending for five minutes.", "bridge-job-waits",
+            "A job has been stalled in pending for five minutes.", "bridge.md#a-job-is-stalled",
             {"state": "pending"},
         ),
         "BridgeJobUnresolved": Case(
             unresolved("ambiguous"), "0x120 2x120", "warning",
-            "2 mentions ended ambiguous; review them.", "bridge-job-unresolved",
+            "2 mentions ended ambiguous; review them.", "bridge.md#a-job-is-unresolved",
             {"state": "ambiguous"},
         ),
         "BridgeAgentFailing": Case(
             series("bridge_failed_runs", AGENT), "2x120 3x120", "critical",
-            "The last 3 runs of scout failed.", "agent-failing", AGENT,
+            "The last 3 runs of scout failed.", "cowboy.md#an-agent-keeps-failing", AGENT,
         ),
         "BridgeDiskNearlyFull": Case(
             series("bridge_disks_nearly_full", {}), "0x120 1x120", "critical",
-            "A disk in watched_disks is nearly full.", "disk-nearly-full",
+            "A disk in watched_disks is nearly full.", "storage.md#a-disk-is-nearly-full",
         ),
         "BridgeQueueFull": Case(
             QUEUE, "5x120 6x120", "warning",
             "Mentions are denied at a capacity limit (queue_room_capacity_rejected).",
-            "bridge-queue-full", DENIED,
+            "bridge.md#the-queue-is-full", DENIED,
         ),
         "BridgeEncryptionDown": Case(
             DEVICES_DOWN, "0x120 1x120", "critical",
             "The bridge cannot receive room keys; encrypted messages go unanswered.",
-            "bridge-encryption-down",
+            "bridge.md#room-keys-do-not-arrive",
         ),
         "BridgeWebhookRefused": Case(
             series("bridge_webhook_deliveries_total", FULL_HOOK), "0x120 1x120", "warning",
-            "The webhook ci refuses requests (full).", "bridge-webhook-refused", FULL_HOOK,
+            "The webhook ci refuses requests (full).", "bridge.md#a-webhook-is-refused", FULL_HOOK,
         ),
         "BridgeBudgetExhausted": Case(
             series("bridge_budget_used_ratio", BUDGET), "0.99x120 1x120", "warning",
-            "A daily agent budget is used up (cost).", "bridge-budget-exhausted", BUDGET,
+            "A daily agent budget is used up (cost).", "bridge.md#a-budget-is-used-up", BUDGET,
         ),
         "BridgeScheduleFailing": Case(
             series("bridge_schedules_failing", {}), "0x120 1x120", "warning",
             "The bridge has paused a schedule, or a schedule has missed a run.",
-            "bridge-schedule-failing",
+            "bridge.md#a-schedule-is-failing",
         ),
     },
 )  # fmt: skip

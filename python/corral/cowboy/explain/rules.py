@@ -275,7 +275,7 @@ def _follow_up_hint(queued: Queued | None) -> str:
     if queued is None or queued.delivery in (Delivery.ACKNOWLEDGED, Delivery.TRIMMED):
         return "check the destination; cowboy has finished"
     if queued.delivery is Delivery.LOST:
-        return "ask its sender whether the reply arrived: docs/runbooks/redis-lost-data.md"
+        return "ask its sender whether the reply arrived: docs/runbooks/storage.md#redis-lost-data"
     if queued.delivery is Delivery.NO_READER:
         return "start the reader of the outbox"
     return "check the reader of the outbox: the reply is queued, not delivered"
