@@ -18,7 +18,7 @@ from pathlib import Path
 from corral.local.stack.cowboy import RUNNER
 from tests.contract.kit import AGENT, PAIRS, House
 
-PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "investigate-a-message.md"
+PAGE = Path(__file__).parents[2] / "docs" / "runbooks" / "missing-reply.md"
 CONTENT = "rotate my backups and mail me the result"
 # The first run hangs until its runner dies; the next one does the work.
 SCRIPT = 'cat >/dev/null; mkdir "$FIRST" 2>/dev/null && exec sleep 60; echo "rotated, mail sent"'

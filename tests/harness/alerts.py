@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.harness import promtool
+from tests.lint.links import anchors
 
 ROOT: Final = Path(__file__).parents[2]
 RUNBOOKS: Final = ROOT / "docs" / "runbooks"
@@ -68,11 +69,12 @@ class Rules:
         return set(re.findall(rf"\b{prefix}_(\w+)", self.file.read_text(encoding="utf-8")))
 
     def have_pages(self) -> None:
-        """Check that the runbook index lists each alert and that its runbook names it."""
-        index = (RUNBOOKS / "README.md").read_text(encoding="utf-8")
+        """Check that each alert links to the section of a runbook that names it."""
         for name, case in self.cases.items():
-            assert f"`{name}`" in index, name
-            assert name in (RUNBOOKS / f"{case.page}.md").read_text(encoding="utf-8")
+            page, _, anchor = case.page.partition("#")
+            sections = re.split(r"\n(?=## )", (RUNBOOKS / page).read_text(encoding="utf-8"))
+            (section,) = [one for one in sections if f"`{name}`" in one]
+            assert anchor in anchors(section) if anchor else section is sections[0], name
 
     def _test(
         self, name: str, change: Mapping[str, str], expected: list[dict[str, Any]]
@@ -92,7 +94,7 @@ class Rules:
             "exp_labels": {**case.labels, "severity": case.severity},
             "exp_annotations": {
                 "summary": case.summary,
-                "runbook": f"docs/runbooks/{case.page}.md",
+                "runbook": f"docs/runbooks/{case.page}",
             },
         }
         others = [other for other in self.cases if other not in {name, *case.also}]

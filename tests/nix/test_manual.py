@@ -7,7 +7,7 @@ import pytest
 from tests.nix import hosts, nix
 
 PAGES = ["README.md", *(f"docs/how-to/{name}.md" for name in ("nixos-host", "add-agent", "bridge"))]
-PAGES += [f"docs/how-to/{name}.md" for name in ("live-session", "tamq-sessions")]
+PAGES += ["docs/how-to/tamq-sessions.md"]
 SYNAPSE = """{ services.matrix-synapse = {
   enable = true; settings = { server_name = "example.org"; database.name = "sqlite3"; };
 }; }"""
@@ -16,7 +16,7 @@ PRODUCER = '{ systemd.services.my-mail-gateway.script = "true"; }'
 # The host that a page's fragments extend.
 CONTEXT = {
     "docs/how-to/add-agent.md": f"{PRESET} {SYNAPSE} {PRODUCER}",
-    "docs/how-to/tamq-sessions.md#let-a-session-answer-messages": f"{PRESET} {SYNAPSE}",
+    "docs/how-to/tamq-sessions.md": f"{PRESET} {SYNAPSE}",
     "docs/how-to/bridge.md": SYNAPSE,
 }
 

@@ -113,7 +113,7 @@ def test_other_damage_is_left_alone_and_gets_the_runbook(reachable):
     (file,) = shell.glob("*.incr.aof")
     damaged = bytes(50) + file.read_bytes()[50:]
     file.write_bytes(damaged)
-    assert "store-does-not-open.md" in shell.run("up", status=69).stderr
+    assert "storage.md#a-store-does-not-open" in shell.run("up", status=69).stderr
     assert file.read_bytes() == damaged
 
 

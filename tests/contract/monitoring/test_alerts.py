@@ -13,6 +13,7 @@ from tests.contract.kit import Backend, House
 from tests.harness import alerts, promtool
 from tests.harness.alerts import ROOT, RUNBOOKS, run_promtool
 from tests.harness.dashboards import Dashboard
+from tests.lint.links import anchors
 from tests.unit.cowboy.cli import test_dashboard
 from tests.unit.docs.reference import PROGRAMS, commands_in, leaves
 from tests.unit.gateway import test_rooms_dashboard
@@ -62,7 +63,8 @@ def event(
 CASES = {
     "CowboyMetricsStale": Case(
         series("written_timestamp_seconds", AGENT), "0+15x120 1800x120", "critical",
-        "The daemon of scout has not written its metrics for a minute.", "cowboy.md#the-daemon-is-down",
+        "The daemon of scout has not written its metrics for a minute.",
+        "cowboy.md#the-daemon-is-down",
         labels=AGENT,
     ),
     "CowboySourceUnhealthy": Case(
@@ -71,7 +73,8 @@ CASES = {
     ),
     "CowboyPollStale": Case(
         series("last_poll_age_seconds", SOURCE), "60x120 61x120", "critical",
-        "Redis has not responded to a poll of scout/a2a for a minute.", "cowboy.md#a-stream-is-stalled",
+        "Redis has not responded to a poll of scout/a2a for a minute.",
+        "cowboy.md#a-stream-is-stalled",
     ),
     "CowboyRunnerDown": Case(
         series("runner_connected", AGENT), "1x120 0x120", "critical",
@@ -84,7 +87,8 @@ CASES = {
     ),
     "CowboyDiskNearlyFull": Case(
         series("disk_nearly_full", SOURCE), "0x120 1x120", "critical",
-        "The ledger's disk of scout is nearly full.", "storage.md#a-disk-is-nearly-full", labels=AGENT,
+        "The ledger's disk of scout is nearly full.",
+        "storage.md#a-disk-is-nearly-full", labels=AGENT,
     ),
     "CowboyMessageUnanswered": Case(
         series("oldest_unanswered_seconds", SOURCE), "1800x120 1801x120", "warning",
@@ -104,11 +108,13 @@ CASES = {
         "cowboy.md#the-runner-is-down", "5x120 5+1x10 15x110",
     ),
     "CowboyTurnPoisoned": event(
-        "poisoned", "critical", "A turn of scout/a2a was interrupted on every attempt.", "cowboy.md#a-turn-is-poisoned"
+        "poisoned", "critical", "A turn of scout/a2a was interrupted on every attempt.",
+        "cowboy.md#a-turn-is-poisoned"
     ),
     "CowboyOutboxRefused": event(
         "outbox_refused", "critical",
-        "The outbox of scout/a2a refuses replies (outbox_refused).", "cowboy.md#redis-refuses-a-write",
+        "The outbox of scout/a2a refuses replies (outbox_refused).",
+        "cowboy.md#redis-refuses-a-write",
     ),
     "CowboyAcknowledgementLost": event(
         "ack_short", "warning", "Acknowledgements of scout/a2a fail (ack_short).",
@@ -124,7 +130,8 @@ CASES = {
     ),
     "CowboyLedgerLogLarge": Case(
         series("ledger_wal_bytes", AGENT), f"{WAL_LIMIT}x120 {WAL_LIMIT + 1}x120", "warning",
-        "The ledger's write-ahead log of scout has more than 256 MiB.", "storage.md#a-write-ahead-log-is-large",
+        "The ledger's write-ahead log of scout has more than 256 MiB.",
+        "storage.md#a-write-ahead-log-is-large",
         labels=AGENT,
     ),
 }  # fmt: skip
@@ -162,14 +169,18 @@ def test_every_alert_has_its_page_and_every_page_is_listed() -> None:
 def test_the_commands_of_a_page_exist(page: Path) -> None:
     used = commands_in(page.read_text(), "cowboy")
     # Those of other programs: test_alerts_services.py.
-    assert used or page.stem == "README" or page.stem.startswith(("bridge-", "gateway-"))
+    assert used or page.stem in {"README", "bridge", "gateway"}
     for words in used:
         assert any(words[: len(name)] == name for name, _ in leaves((), PROGRAMS["cowboy"])), words
 
 
-def test_symptoms_have_pages() -> None:
-    for symptom in ("missing-reply.md", "missing-reply.md#two-replies", "cowboy.md#a-stream-is-stalled", "cowboy.md#a-turn-is-poisoned", "storage.md#a-ledger-was-lost"):
-        assert (RUNBOOKS / f"{symptom}.md").exists()
+def test_every_page_that_a_program_prints_exists() -> None:
+    source = "".join(file.read_text() for file in (ROOT / "python/corral").rglob("*.py"))
+    source = source.replace("{RUNBOOKS}", "docs/runbooks")
+    printed = set(re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", source))
+    assert len(printed) > 10
+    for page, anchor in printed:
+        assert anchor in {"", *anchors((ROOT / page).read_text())}, (page, anchor)
 
 
 @pytest.mark.parametrize("dashboard", DASHBOARDS.values(), ids=DASHBOARDS)

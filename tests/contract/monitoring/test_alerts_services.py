@@ -53,7 +53,8 @@ GATEWAY = Rules(
     {
         "GatewayMetricsStale": Case(
             WRITTEN, "0+15x120 1800x120", "critical",
-            "The gateway has not written its metrics for a minute.", "gateway.md#the-gateway-is-down",
+            "The gateway has not written its metrics for a minute.",
+            "gateway.md#the-gateway-is-down",
         ),
         "GatewayLegBroken": Case(
             WORKS, "1x120 0x120", "critical",
@@ -62,11 +63,13 @@ GATEWAY = Rules(
         ),
         "GatewayDeliveryWaits": Case(
             DELIVERY, "60x120 61x120", "warning",
-            "A message for scout has waited in the gateway for a minute.", "gateway.md#redis-is-unusable", AGENT,
+            "A message for scout has waited in the gateway for a minute.",
+            "gateway.md#redis-is-unusable", AGENT,
         ),
         "GatewayTaskUnanswered": Case(
             TASK, "1800x120 1801x120", "warning",
-            "A task of scout has been open for 30 minutes.", "gateway.md#a-task-does-not-finish", AGENT,
+            "A task of scout has been open for 30 minutes.",
+            "gateway.md#a-task-does-not-finish", AGENT,
         ),
         "GatewayTasksOverdue": Case(
             OVERDUE, "5x120 6x120", "warning",
@@ -79,7 +82,8 @@ GATEWAY = Rules(
         ),
         "GatewayFull": Case(
             KNOWN, "900x120 1000x120", "critical",
-            "The gateway is at its stored task limit and rejects new tasks.", "gateway.md#the-gateway-is-full",
+            "The gateway is at its stored task limit and rejects new tasks.",
+            "gateway.md#the-gateway-is-full",
             also=frozenset({"GatewayNearlyFull"}),
         ),
         "GatewayNearlyFull": Case(
@@ -129,7 +133,8 @@ BRIDGE = Rules(
     {
         "BridgeDown": Case(
             LAST, "7x120 stale", "critical",
-            "No bridge is reporting metrics; mentions wait at the homeserver.", "bridge.md#the-bridge-is-down",
+            "No bridge is reporting metrics; mentions wait at the homeserver.",
+            "bridge.md#the-bridge-is-down",
         ),
         "BridgeTransactionsRefused": Case(
             TRANSACTIONS, RISES, "critical",
@@ -181,7 +186,7 @@ BRIDGE = Rules(
 )  # fmt: skip
 
 each = pytest.mark.parametrize("rules", [GATEWAY, BRIDGE], ids=["gateway", "bridge"])
-PAGES = sorted({case.page for rules in (GATEWAY, BRIDGE) for case in rules.cases.values()})
+PAGES = ("bridge", "gateway")
 
 
 @each

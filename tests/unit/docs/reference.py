@@ -14,7 +14,9 @@ import click
 
 import corral.core
 import corral.cowboy
+from corral.bridge.domain import TERMINAL_STATE_OF
 from corral.bridge.main import cli as bridge_cli
+from corral.bridge.matrix.messages import NOTICES
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.webhook_settings import HookSettings
@@ -269,6 +271,14 @@ def render_gateway_metrics() -> str:
     return table(["metric", "labels", "meaning"], rows)
 
 
+def render_bridge_notices() -> str:
+    rows = [
+        [f"`{reason.value}`", text, TERMINAL_STATE_OF[reason].value]
+        for reason, text in NOTICES.items()
+    ]
+    return table(["reason", "text in the room", "final state"], rows)
+
+
 def render_tamq_limits() -> str:
     rows = [
         ("a line, its newline included", f"{frames.FRAME_MAX_BYTES:,} bytes"),
@@ -316,6 +326,7 @@ PARTS = {
     "schedules": lambda: render_settings(ScheduleSettings),
     "webhooks": lambda: render_settings(HookSettings),
     "bridge-commands": lambda: render_commands("a2a-bridge"),
+    "bridge-notices": render_bridge_notices,
     "bridge-settings": lambda: render_settings(BridgeSettings, "BRIDGE"),
     "commands": lambda: render_commands("cowboy"),
     "errors": render_cowboy_errors,

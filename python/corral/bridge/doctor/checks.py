@@ -210,7 +210,7 @@ def _check_catch_up(codes: Mapping[str, str]) -> Iterator[Finding]:
     for agent, code in codes.items():
         if code:
             text = f"{agent} cannot read past events ({code}), so undelivered messages are lost"
-            hint = "the homeserver must allow /sync and /messages: docs/how-to/bridge.md#homeservers"
+            hint = "the homeserver must allow /sync and /messages: docs/how-to/bridge.md"
             yield fault("catch-up", "catch_up_failing", text, hint)
     if codes and not any(codes.values()):
         yield ok("catch-up", "every agent can read past events")

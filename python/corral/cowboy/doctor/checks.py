@@ -148,11 +148,11 @@ _POLL_FIXES: Final = {
     "stalled": "check Redis with 'redis-cli ping', then restart the daemon",
     "blocked": "'cowboy adopt' shows which ledger owns the stream, and can take it over",
     "disconnected": "check that Redis is running, and the credential and ACL of the agent's user",
-    "redis_full": "raise maxmemory, or wait for the trim: docs/runbooks/cowboy.md#a-source-is-unhealthy",
+    "redis_full": "raise maxmemory, or wait for the trim: docs/runbooks/storage.md#redis-is-full",
     "not_now": "read Redis' log: disk, replica or script",
     "storage_full": "free space on the ledger's disk; work resumes automatically",
-    "storage_failed": "check the ledger's disk and its owner; docs/runbooks/storage.md#a-ledger-was-lost",
-    "running": "start the agent's runner, or raise its limits: docs/runbooks/cowboy.md#the-runner-is-down",
+    "storage_failed": "check the ledger's disk and its owner; docs/runbooks/storage.md",
+    "running": "start the agent's runner, or raise its limits: docs/runbooks/cowboy.md",
 }
 
 
@@ -202,7 +202,7 @@ def check_ledger_integrity(facts: Examined) -> Iterator[Finding]:
         yield unknown("ledger integrity", reason, _START_DAEMON)
     elif integrity != "ok":
         yield failed(
-            "ledger integrity", integrity, "stop the daemon, restore: docs/runbooks/storage.md#a-ledger-was-lost"
+            "ledger integrity", integrity, "stop the daemon, restore: docs/runbooks/storage.md"
         )
     else:
         yield ok("ledger integrity", "integrity check passed")
@@ -242,14 +242,14 @@ def check_ledger_owner(facts: Examined) -> Iterator[Finding]:
     ours = facts.daemon.status.get("ledger", {}).get("uuid")
     for source, status in _source_statuses(facts):
         check, stream = f"ledger {source}", facts.redis.sources.get(source)
-        adopt = "find the right ledger, or 'cowboy adopt': docs/runbooks/storage.md#a-ledger-was-lost"
+        adopt = "find the right ledger, or 'cowboy adopt': docs/runbooks/storage.md"
         if stream is None or stream.refused:
             yield _stream_unread(check, facts, stream)
         elif stream.ledger_uuid is None:
             text = "no ledger has served this stream yet"
             if ours and status is not None and status.get("state") in _CLAIMED:
                 lost = "Redis has lost the source's ledger key"
-                yield unknown(check, lost, "if this persists, see docs/runbooks/storage.md#redis-lost-data")
+                yield unknown(check, lost, "if this persists, see docs/runbooks/storage.md")
             else:
                 yield ok(check, text) if ours else unknown(check, text, _START_DAEMON)
         elif not facts.ledger.exists and not facts.ledger.error and not ours:

@@ -98,7 +98,7 @@ def classify_error_text(text: str) -> RedisFault:
     if text.startswith("OOM"):
         return Full(
             "Redis has reached maxmemory",
-            hint="raise maxmemory, or wait for the trim: docs/runbooks/cowboy.md#a-source-is-unhealthy",
+            hint="raise maxmemory, or wait for the trim: docs/runbooks/storage.md#redis-is-full",
         )
     if text.startswith(_LATER):
         return NotNow(f"Redis is unavailable: {text[:120]}")
