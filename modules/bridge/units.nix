@@ -138,6 +138,9 @@ in
             "network.target"
           ]
           ++ lib.optional cfg.database.createLocally "postgresql.service";
+          # A switch waits for the bridge's restart before it starts the units that it has stopped,
+          # and the bridge is not ready without its database.
+          wants = lib.optional cfg.database.createLocally "postgresql.service";
           restartTriggers = [ settingsFile ];
           environment.BRIDGE_CONFIG = config';
           serviceConfig = hardening // {

@@ -146,6 +146,13 @@ def test_the_database_is_found_where_its_module_puts_it() -> None:
     assert json.loads(text)["database"] == "postgresql://a2a-bridge@/a2a-bridge?host=/a&port=5433"
 
 
+def test_a_restart_of_the_bridge_starts_its_database():
+    """A switch stops a changed PostgreSQL, and starts it only after the bridge's restart."""
+    bridge = evaluated(refused_bridge.bridge())["services"]["a2a-bridge"]
+    assert "postgresql.service" in bridge["wants"]
+    assert "postgresql.service" not in bridge["requires"]
+
+
 def test_postgresql_wants_what_the_operator_gave_it_but_not_its_target():
     wants = 'systemd.services.postgresql.wants = [ "keys.target" "postgresql.target" ];'
     wanted = "config.systemd.services.postgresql.unitConfig.Wants"
