@@ -133,15 +133,19 @@ def own(file: Path) -> Scenario:
 def rendered(file: Path) -> Host:
     """The host of a Nix file, as text: units, users, files."""
     modules = (SPECIALISATIONS / file.stem).glob("*.nix") if file.parent == HOSTS else ()
-    variants = {module.stem: _render(file, module) for module in sorted(modules)}
-    return _render(file).model_copy(update={"specialisations": variants})
+    variants = {module.stem: render(file, module) for module in sorted(modules)}
+    return render(file).model_copy(update={"specialisations": variants})
 
 
-def _render(file: Path, *more: Path) -> Host:
+def render(file: Path, *more: Path, root: Path = ROOT) -> Host:
+    """Render a host with the modules and the code of the checkout at `root`."""
     argv = [sys.executable, "-P", "-m", "tests.nix.render", str(file)]
-    for module in (SERVERS, HERE / "tools.nix", *more):
+    for module in (SERVERS, HERE / "tools.nix"):
+        argv += ["--with", str(root / module.relative_to(ROOT))]
+    for module in more:
         argv += ["--with", str(module)]
-    done = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, check=True)
+    env = os.environ | {"PYTHONPATH": f"{root / 'python'}:{root}"}
+    done = subprocess.run(argv, cwd=root, env=env, stdout=subprocess.PIPE, check=True)
     return Host.model_validate_json(done.stdout)
 
 

@@ -19,12 +19,11 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
+from tests.contract.compat.releases import RELEASES, extract_release
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.crash.tamq_kit import Armed, Pane
 from tests.harness.bridge.homeserver import ready_to_start
-from tests.lint.repository import ROOT
 
-RELEASES = {"0.1": "49778de", "0.2": "a765e4e", "0.3": "60dfb56"}
 RELEASED_UP = "import sys; from corral.local import up; up.main(sys.argv[2:])"
 
 
@@ -32,9 +31,7 @@ RELEASED_UP = "import sys; from corral.local import up; up.main(sys.argv[2:])"
 def release(request, tmp_path_factory):
     """The import root of a release, from the repository's history."""
     folder = tmp_path_factory.mktemp("release")
-    git = ["git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", RELEASES[request.param]]
-    archive = subprocess.check_output([*git, "python/corral", "examples"])
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    extract_release(request.param, folder, "python/corral", "examples")
     return str(folder / "python")
 
 

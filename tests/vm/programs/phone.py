@@ -2,6 +2,7 @@
 
 A connection to its socket sends `AGENT TEXT`. The client writes TEXT into its direct chat with
 AGENT, waits for the same text in capitals, and responds with everything that the agent has posted.
+With `--no-wait AGENT TEXT`, it only writes.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from corral.local.servers.encrypting_client import EncryptingPerson
 from corral.local.servers.matrix_client import Person, shown, unless_down
 
 TIMEOUT_S = 300
+NO_WAIT = "--no-wait "
 
 
 class Phone(EncryptingPerson):
@@ -23,7 +25,7 @@ class Phone(EncryptingPerson):
         super().__init__(person)
         self.devices = {}
 
-    async def ask(self, agent, text):
+    async def write(self, agent, text):
         ghost = f"@{agent}:{self.user_id.partition(':')[2]}"
         direct = await self.call("GET", f"/user/{quote(self.user_id)}/account_data/m.direct")
         (room_id,) = direct[ghost]
@@ -35,6 +37,10 @@ class Phone(EncryptingPerson):
             self.devices[ghost] = devices
             self._outbound.pop(room_id, None)
         await self.say(room_id, text, txn=secrets.token_hex(8))
+        return ghost, room_id
+
+    async def ask(self, agent, text):
+        ghost, room_id = await self.write(agent, text)
 
         async def replies():
             await self.sync()
@@ -58,8 +64,10 @@ async def _serve(user_id, password, socket):
 
     async def respond(reader, writer):
         try:
-            agent, text = (await reader.readline()).decode().strip().split(" ", 1)
-            writer.write(json.dumps(await phone.ask(agent, text)).encode())
+            line = (await reader.readline()).decode().strip()
+            act = phone.write if line.startswith(NO_WAIT) else phone.ask
+            agent, text = line.removeprefix(NO_WAIT).split(" ", 1)
+            writer.write(json.dumps(await act(agent, text)).encode())
         finally:
             writer.close()
 

@@ -1,0 +1,151 @@
+"""A host runs the modules and the code of release 0.3, switches to the current ones, and back.
+
+This is no scenario of `scenarios/`, because it needs the repository's history.
+"""
+
+import json
+import os
+import shlex
+import shutil
+import tomllib
+import uuid
+
+import pytest
+
+from corral import __version__
+from corral.local.servers import wait
+from tests.contract.compat.releases import extract_release
+from tests.nix.render.places import OURS
+from tests.vm import container
+from tests.vm.image import HERE, PREFIX, ROOT, image
+from tests.vm.payload import SYSTEM_PROFILE, WRAPPER, File
+from tests.vm.scenario import NONE_YET, Scenario, prepared, render, say
+
+HOST = HERE / "upgraded.nix"
+OLD = "nix/store/00000000000000000000000000000000-corral-release"
+CERTIFICATE = "/var/lib/tls/certificate.pem"
+SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
+WAIT_S = 300
+
+
+def render_release(folder):
+    """The host by the release's modules. The stubs of NixOS and its servers are today's."""
+    extract_release("0.3", folder, "modules", "python", "services")
+    for part in ("tests/nix", "tests/vm"):
+        shutil.copytree(ROOT / part, folder / part, ignore=shutil.ignore_patterns("__pycache__"))
+    (folder / "tests/__init__.py").touch()
+    host = render(folder / HOST.relative_to(ROOT), root=folder)
+    install_release(host, folder / "python")
+    return host
+
+
+def install_release(host, source):
+    """Point the host's programs to an environment with the release, and the image's libraries."""
+    packages = f"lib/python{image(say).python}/site-packages"
+    texts = {"pyvenv.cfg": "home = /usr/bin\n", f"{packages}/pinned.pth": f"/{PREFIX}/{packages}\n"}
+    for file in (source / "corral").rglob("*"):
+        if file.is_file() and "__pycache__" not in file.parts:
+            texts[f"{packages}/{file.relative_to(source)}"] = file.read_text()
+    host.files |= {f"/{OLD}/{path}": File(text=text, mode="0444") for path, text in texts.items()}
+    scripts = tomllib.loads((source / "pyproject.toml").read_text())["project"]["scripts"]
+    for name, entry in scripts.items():
+        module, _, function = entry.partition(":")
+        text = WRAPPER.format(prefix=OLD, module=module, function=function)
+        host.files[f"/{OLD}/bin/{name}"] = File(text=text, mode="0555")
+    moved = {OURS[name]: f"/{OLD}/bin/{name}" for name in scripts}
+    host.links = {path: moved.get(target, target) for path, target in host.links.items()}
+    host.links[f"/{OLD}/bin/python"] = "/usr/bin/python3"
+
+
+class Guest:
+    def __init__(self, machine):
+        self.machine = machine
+
+    def run(self, command):
+        status, output = self.machine.debug(f"({command}) 2>&1", WAIT_S)
+        assert status == 0, f"{command}: {output}\n{self.machine.debug('journalctl -n 150')[1]}"
+        return output
+
+    def start_phone(self):
+        client = "corral-vm phone @alice:localhost alice-password /run/phone.socket"
+        self.run(f"systemd-run --unit=phone --setenv=SSL_CERT_FILE={CERTIFICATE} {client}")
+        self.machine.wait_for_file("/run/phone.socket")
+
+    def use_phone(self, line):
+        output = self.run(f"echo {shlex.quote(line)} | nc -U /run/phone.socket")
+        assert output, self.run("journalctl -n 150")
+        return json.loads(output)
+
+    def count_posts(self, *words):
+        """Send a probe, wait for its reply, and count the agent's posts with each word."""
+        posts = self.use_phone(f"scout probe-{uuid.uuid4().hex}")
+        assert "m.room.encrypted" not in posts
+        return [sum(word in post for post in posts) for word in words]
+
+    def deliver(self, text):
+        headers = f"-H 'Authorization: Bearer the-token-of-the-builds' -H 'Idempotency-Key: {text}'"
+        url = "https://localhost/hooks/ci"
+        return self.run(f"curl -fsS --cacert {CERTIFICATE} {headers} -d {text} {url}")
+
+    def wait_for_open_jobs(self, count):
+        query = "SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL"
+        psql = f"runuser -u postgres -- /usr/local/lib/postgresql/bin/psql -Atc '{query}'"
+        command = f"cd /; {psql} a2a-bridge"
+        wait.until(lambda: int(self.run(command)) == count, WAIT_S, f"{count} open jobs")
+
+    def switch(self, system):
+        self.run(f"/{SYSTEM_PROFILE}/{system}/bin/switch-to-configuration test")
+
+    def check_release(self, version):
+        """Every service runs that release, and its `corral doctor` finds no fault."""
+        doctor = f"SSL_CERT_FILE={CERTIFICATE} corral doctor --timeout 200"
+        self.machine.wait_until_succeeds(doctor, timeout=120)
+        assert self.run("corral --version").split()[-1] == version
+        prefix = PREFIX if version == __version__ else OLD
+        for unit in SERVICES:
+            pid = self.machine.get_unit_property(f"{unit}.service", "MainPID")
+            assert self.run(f"cat /proc/{pid}/cmdline").startswith(f"/{prefix}/bin/python"), unit
+
+
+@pytest.mark.timeout(3600)
+def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(tmp_path, session_seed):
+    contained = "CORRAL_VM_ACCEL" not in os.environ  # emulation is ten times slower
+    if contained and (why := container.missing()):
+        pytest.skip(why)
+    host = render_release(tmp_path)
+    host.specialisations["current"] = render(HOST)
+    scenario = Scenario("upgrade", NONE_YET, {"machine": host}, contained=contained)
+    with prepared(scenario, session_seed) as run:
+        guest = Guest(run.names()["machine"])
+        guest.machine.wait_for_unit("corral-users.service")
+        guest.check_release("0.3.0")
+        guest.start_phone()
+        guest.use_phone("scout before")
+        guest.run("corral backup /var/before-upgrade")
+
+        # One request waits in Redis, and everything else in the bridge's ledger.
+        guest.run("systemctl stop cowboy-scout")
+        for text in ("waiting", "queued", "!schedule every 5s tick"):
+            guest.use_phone(f"--no-wait scout {text}")
+        guest.deliver("old-build")
+        guest.wait_for_open_jobs(4)
+
+        guest.switch("specialisation/current")
+        guest.check_release(__version__)
+        assert "duplicate" in guest.deliver("old-build")
+        guest.deliver("new-build")
+        # The second tick became due after the upgrade.
+        wait.until(lambda: guest.count_posts("TICK")[0] >= 2, WAIT_S, "two scheduled runs")
+        guest.use_phone("--no-wait scout !unschedule all")
+        guest.count_posts()
+        guest.wait_for_open_jobs(0)
+        words = ("BEFORE", "WAITING", "QUEUED", "OLD-BUILD", "NEW-BUILD")
+        assert guest.count_posts(*words) == [1] * len(words)
+        assert "yearly" in guest.run("a2a-bridge schedules list")
+        guest.run("corral restore --check /var/before-upgrade")
+
+        guest.wait_for_open_jobs(0)
+        guest.run("systemctl stop a2a-bridge")  # 0.3's would wait for the stopped PostgreSQL
+        guest.switch(".")
+        guest.check_release("0.3.0")
+        assert guest.count_posts(*words) == [1] * len(words)
