@@ -15,7 +15,7 @@ completions() {
         messages) candidates='--attention --state --origin --agent --sender --room --since --until --limit --cursor --dir --json' ;;
         console) candidates='--dir --port' ;;
         setup) candidates='--test' ;;
-        up) candidates='redis runner daemon --bridge --acp --preset --allow-always --allow-mode --mcp-config --a2a --model-url --model --system --env --env-file --dir --print-dir --agent --server' ;;
+        up) candidates='redis runner daemon --bridge --acp --preset --allow-always --allow-mode --mcp-config --a2a --model-url --model --system --transcriber --env --env-file --dir --print-dir --agent --server' ;;
         vm) candidates='list image run prove debug host --seed --container --driver --side-by-side' ;;"
     case ${1-} in
         bash)

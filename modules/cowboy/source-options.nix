@@ -86,6 +86,10 @@ let
           example.shop.path = "/srv/shop";
           note = "The agent's user must be able to read each path. A clone adds git to its `path`.";
         };
+        transcriber = {
+          example = [ "transcribe" ];
+          note = "The program is an absolute path or a name in the agent's `path`.";
+        };
         working_directory.nixType = types.strMatching "/.*";
       }
       // {

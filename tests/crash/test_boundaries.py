@@ -24,6 +24,7 @@ def test_every_crash_point_is_exercised() -> None:
         *boundaries.ACP,
         *boundaries.PROJECTS,
         *boundaries.LATE,
+        *boundaries.VOICE,
     } == set(known_points())
 
 

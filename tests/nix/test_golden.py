@@ -122,6 +122,8 @@ FULL = """{
         runner = {
           kind = "exec"; command = [ "/bin/agent" "--x" ]; output = "json";
           environment.K = "v"; turn_timeout_s = 30; reply_max_bytes = 100; redact_secrets = true;
+          transcriber = [ "/bin/hear" ]; transcriber_variables = [ "K" ];
+          transcriber_timeout_s = 20; audio_max_s = 60;
         };
         client = { user = "gateway"; units = [ "a2a-gateway.service" ]; };
         ack = "reply"; on_interrupt = "hold"; progress = true; attachments_max_bytes = 0;
@@ -134,6 +136,8 @@ FULL = """{
         turn_timeout_s = 1; reply_max_bytes = 2; approval_timeout_s = 3; processes_max = 4;
         idle_timeout_s = 5; working_directory = "/srv"; allow_always = true; modes = [ "ask" ];
         background_timeout_s = 7; background_max = 0; shared_memory = false; checkouts_max = 3;
+        transcriber = [ ]; transcriber_variables = [ "K" ];
+        transcriber_timeout_s = 9; audio_max_s = 9;
         projects.p = { path = "/srv/p"; checkout = "shared"; }; default_project = "p";
         linked_files = "offer"; mcp_servers.m = { command = "m"; env_files.T = "token"; };
       };
@@ -185,6 +189,10 @@ def test_every_option_reaches_the_file(full: dict[str, Any]) -> None:
         "command": ["/bin/agent", "--x"],
         "output": "json",
         "redact_secrets": True,
+        "transcriber": ["/bin/hear"],
+        "transcriber_variables": ["K"],
+        "transcriber_timeout_s": 20,
+        "audio_max_s": 60,
         "environment": {"K": "v"},
         "turn_timeout_s": 30,
         "reply_max_bytes": 100,

@@ -86,7 +86,7 @@ def _absolute_path(value: str) -> str:
 
 
 def _command(value: tuple[str, ...]) -> tuple[str, ...]:
-    if re.match(_PROGRAM_PATTERN, value[0]) is None:
+    if value and re.match(_PROGRAM_PATTERN, value[0]) is None:
         raise KeyPathError(("0",), "must be an absolute path, or a name to look up in PATH")
     return value
 
@@ -103,6 +103,24 @@ _Command = Annotated[
     Field(min_length=1, max_length=ARGUMENTS_MAX, description="Program and arguments."),
     AfterValidator(_command),
 ]
+_Transcriber = Annotated[
+    Annotated[tuple[Text, ...], Field(max_length=ARGUMENTS_MAX), AfterValidator(_command)] | None,
+    Field(
+        description="Command that gets an audio file's path as its last argument, and prints the "
+        "text. An empty list says that the agent reads audio files itself."
+    ),
+]
+_TranscriberVariables = Annotated[
+    tuple[Text, ...],
+    Field(
+        max_length=ENVIRONMENT_MAX,
+        description="Names of the agent's variables that the transcriber gets too, such as a key.",
+    ),
+]
+_TranscriberTimeout = Annotated[
+    int, Field(ge=1, le=86_400, description="Time limit for transcribing one message.")
+]
+_AudioMax = Annotated[int, Field(ge=1, le=86_400, description="Longer audio is not transcribed.")]
 
 
 class AckPolicy(StrEnum):
@@ -146,6 +164,10 @@ class ExecRunner(_Model):
     redact_secrets: bool = Field(
         default=False, description="Replace the program's credentials in its reply and files."
     )
+    transcriber: _Transcriber = None
+    transcriber_variables: _TranscriberVariables = ()
+    transcriber_timeout_s: _TranscriberTimeout = 180
+    audio_max_s: _AudioMax = 600
 
 
 class McpServer(_Model):
@@ -280,6 +302,10 @@ class AcpRunner(_Model):
         description="Whether the agent may keep notes for its other conversations; null leaves "
         "that to the agent.",
     )
+    transcriber: _Transcriber = None
+    transcriber_variables: _TranscriberVariables = ()
+    transcriber_timeout_s: _TranscriberTimeout = 180
+    audio_max_s: _AudioMax = 600
 
     @model_validator(mode="after")
     def _names_a_project(self) -> Self:

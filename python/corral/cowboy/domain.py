@@ -118,6 +118,7 @@ class Outcome(StrEnum):
     APPROVAL_EXPIRED = "approval_expired"
     ATTACHMENTS_INVALID = "attachments_invalid"
     BACKGROUND_STOPPED = "background_stopped"
+    AUDIO_NOT_UNDERSTOOD = "audio_not_understood"
 
 
 REPLY_OUTCOMES = frozenset({Outcome.COMPLETED, Outcome.INPUT_REQUIRED, Outcome.FAILED})
@@ -151,6 +152,8 @@ NOTICES: Mapping[Outcome, str] = {
     Outcome.ATTACHMENTS_INVALID: "The attachments are malformed, or this agent accepts none.",
     Outcome.BACKGROUND_STOPPED: "The agent's background work was stopped, so it will not report on "
     "it. Ask it to check what was done.",
+    Outcome.AUDIO_NOT_UNDERSTOOD: "The audio was not understood, so the agent did not get it. Type "
+    "your message, or add a caption to pass the file on.",
 }
 
 # ---------------------------------------------------------------- entries
@@ -162,6 +165,7 @@ _METADATA_KEYS = tuple(name.encode() for name in METADATA_FIELDS)
 APPROVAL_FIELD = "corral_approval"
 EXPIRES_FIELD = "corral_expires_at_ms"
 COST_FIELD = "corral_cost_micros"
+HEARD_FIELD = "corral_heard"  # only in the ledger: in the outbox, it begins `content`
 CHAT_KEY = b"corral_chat"
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it
 LARGE_BYTES = 32 * 1024  # from this size, a message or reply counts against the byte limits

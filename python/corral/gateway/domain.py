@@ -262,6 +262,7 @@ _OUTCOMES: Final[Mapping[str, State | None]] = {
     "progress": State.WORKING,
     # Nothing ran.
     "attachments_invalid": State.REJECTED,
+    "audio_not_understood": State.REJECTED,
     "content_too_large": State.REJECTED,
     "metadata_invalid": State.REJECTED,
     "kind_unknown": State.REJECTED,

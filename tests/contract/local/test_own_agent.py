@@ -209,3 +209,16 @@ def test_env_files_are_read_as_people_save_them(encoding, tmp_path):
     file.write_text("A=1\nB: 2\n")
     with pytest.raises(ConfigError, match="line 2 is not NAME=value"):
         agent.environment()
+
+
+def test_the_transcriber_is_remembered_and_the_doctor_misses_it(reachable):
+    shell = Shell(reachable)
+    (reachable / "hear").write_text('#!/bin/sh\necho "$1"\n')
+    (reachable / "hear").chmod(0o700)
+    with shell.up("--transcriber", "./hear 'a b'", "--", "cat"):
+        pass
+    (reachable / "hear").unlink()
+    with shell.up():
+        sources = json.loads((shell.deployment() / "config/scout/sources.json").read_text())
+        assert sources["sources"]["a2a"]["runner"]["transcriber"] == [f"{reachable}/hear", "a b"]
+        assert f"{reachable}/hear: No such file" in shell.run("doctor").stdout

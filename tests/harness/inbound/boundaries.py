@@ -99,6 +99,8 @@ ACP = (
 )
 # The points of choosing a project; see tests/crash/test_project_kills.py.
 PROJECTS = ("runner.acp.cloning", "runner.acp.cloned", "runner.acp.project.chosen")
+# The points of transcription; see tests/contract/cowboy/test_voice.py.
+VOICE = ("runner.audio.transcribed",)
 
 # The points of late output and posts; see tests/crash/test_late_kills.py.
 LATE = (

@@ -7,7 +7,7 @@ Only the program's name is printed: its arguments may contain a secret.
 import os
 import shutil
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from corral.core.diagnosis.findings import Finding, warning
@@ -22,16 +22,18 @@ _SHELL_OPERATORS = frozenset({"|", "||", "&&", ">", ">>", "2>&1"})
 def check(sources: Mapping[str, SourceConfig], search_path: str | None) -> Iterator[Finding]:
     """Yield a warning per doubtful command. `search_path` is the runs' PATH, or None if unknown."""
     for name, source in sources.items():
-        command = getattr(source.runner, "command", None)
-        if not command:
-            continue
-        key = f"sources.{name}.runner.command"
         path = getattr(source.runner, "environment", {}).get("PATH", search_path)
-        if problem := _program_problem(command[0], path):
-            yield warning(key, "command_unusable", *problem)
-        elif operators := sorted(_SHELL_OPERATORS.intersection(command)):
-            text = f"{operators[0]!r} is passed as a plain argument, because no shell is used"
-            yield warning(key, "command_needs_shell", text, 'write ["sh", "-c", "..."]')
+        for setting in ("command", "transcriber"):
+            if command := getattr(source.runner, setting, None):
+                yield from check_command(f"sources.{name}.runner.{setting}", command, path)
+
+
+def check_command(key: str, command: Sequence[str], path: str | None) -> Iterator[Finding]:
+    if problem := _program_problem(command[0], path):
+        yield warning(key, "command_unusable", *problem)
+    elif operators := sorted(_SHELL_OPERATORS.intersection(command)):
+        text = f"{operators[0]!r} is passed as a plain argument, because no shell is used"
+        yield warning(key, "command_needs_shell", text, 'write ["sh", "-c", "..."]')
 
 
 def _program_problem(program: str, path: str | None) -> tuple[str, str] | None:

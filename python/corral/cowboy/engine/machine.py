@@ -20,6 +20,7 @@ from corral.cowboy.domain import (
     APPROVAL_FIELD,
     COST_FIELD,
     EXPIRES_FIELD,
+    HEARD_FIELD,
     REPLY_OUTCOMES,
     TERMINAL,
     Ack,
@@ -234,6 +235,8 @@ class TurnMachine:
             fields[EXPIRES_FIELD] = b"%d" % result.expires_at_ms
         if result.cost_micros:
             fields[COST_FIELD] = b"%d" % result.cost_micros
+        if result.heard:
+            fields[HEARD_FIELD] = result.heard
         if fields:
             self._add_reply_fields(turn, fields)
         tails = {"stdout": result.stdout_tail, "stderr": result.stderr_tail}

@@ -10,6 +10,7 @@ from corral.core import logs
 from corral.cowboy import attachments, late
 from corral.cowboy.domain import (
     COST_FIELD,
+    HEARD_FIELD,
     METADATA_FIELDS,
     NOTICES,
     Ack,
@@ -80,6 +81,8 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
             content = f"{content} ({turn.detail})"
         if turn.body and turn.outcome in _WITH_TEXT_SO_FAR:
             content = f"{content}\n\nIts text so far:\n\n".encode() + turn.body
+    if turn.reply_fields and (heard := turn.reply_fields.get(HEARD_FIELD)):
+        content = heard + b"\n\n" + (content.encode() if isinstance(content, str) else content)
     strings: list[bytes | str] = [
         "content", content,
         "in_reply_to", "" if turn.late else turn.entry_text,
@@ -90,7 +93,7 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
     ]  # fmt: skip
     if turn.reply_fields:
         for pair in turn.reply_fields.items():
-            if turn.slot is Slot.REPLY or pair[0] == COST_FIELD:
+            if pair[0] == COST_FIELD or (turn.slot is Slot.REPLY and pair[0] != HEARD_FIELD):
                 strings += pair
     return strings
 

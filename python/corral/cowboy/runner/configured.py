@@ -6,8 +6,18 @@ from pathlib import Path
 from corral.core.errors import ConfigError
 from corral.cowboy.config import AcpRunner, EchoRunner, SourceConfig, SourcesFile, TamqRunner
 from corral.cowboy.late import POST_SOCKET_VARIABLE
-from corral.cowboy.runner.plan import AcpPlan, EchoPlan, ExecPlan, OutputRules, Plan, TamqPlan
+from corral.cowboy.runner.plan import (
+    AcpPlan,
+    EchoPlan,
+    ExecPlan,
+    OutputRules,
+    Plan,
+    TamqPlan,
+    VoicePlan,
+)
 from corral.cowboy.runner.protocol import REPLY_MAX_BYTES_LIMIT
+
+_VOICE_KEYS = ("transcriber", "transcriber_variables", "transcriber_timeout_s", "audio_max_s")
 
 
 def build_plans(
@@ -38,9 +48,16 @@ def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -
         return EchoPlan(OutputRules(False, runner.reply_max_bytes))
     if isinstance(runner, TamqRunner):
         return TamqPlan(runner.repo, runner.socket, runner.turn_timeout_s)
+    voice = VoicePlan(
+        runner.transcriber,
+        runner.transcriber_variables,
+        runner.transcriber_timeout_s,
+        runner.audio_max_s,
+    )
     if isinstance(runner, AcpRunner):
         return AcpPlan(
-            **runner.model_dump(exclude={"kind", "environment", "reply_max_bytes"}),
+            **runner.model_dump(exclude={"kind", "environment", "reply_max_bytes", *_VOICE_KEYS}),
+            voice=voice,
             environment={**inherited, **runner.environment},
             output=OutputRules(False, runner.reply_max_bytes, source.attachments_max_bytes),
             progress=source.progress,
@@ -56,4 +73,5 @@ def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -
             runner.output == "json", runner.reply_max_bytes, source.attachments_max_bytes
         ),
         redact_secrets=runner.redact_secrets,
+        voice=voice,
     )

@@ -13,6 +13,7 @@ from typing import Any
 
 from corral.core.wire import chats
 from corral.cowboy.attachments import COUNT_MAX, Attachment, AttachmentError
+from corral.cowboy.runner.audio import is_audio
 from corral.cowboy.runner.plan import session_uuid
 
 NAME_MAX_BYTES = 200
@@ -87,15 +88,20 @@ class TurnFiles:
         self._input = scratch / f"{token}.in"
         self._output = scratch / f"{token}.out"
 
-    def create(self, attachments: list[Attachment]) -> dict[bytes, bytes]:
+    def create(
+        self, attachments: list[Attachment], *, transcribed: bool = False
+    ) -> dict[bytes, bytes]:
         """Create the directories and return their environment variables. Raises `OSError`."""
         self._channel.create()
         _make_private(self._output)
         paths = {b"CORRAL_CHANNEL_DIR": self._channel.directory, b"CORRAL_OUTPUT_DIR": self._output}
+        variables = {name: os.fsencode(path) for name, path in paths.items()}
         if attachments:
-            write_attachments(self._input, attachments)
-            paths[b"CORRAL_ATTACHMENTS_DIR"] = self._input
-        return {name: os.fsencode(path) for name, path in paths.items()}
+            written = zip(attachments, write_attachments(self._input, attachments), strict=True)
+            variables[b"CORRAL_ATTACHMENTS_DIR"] = os.fsencode(self._input)
+            if transcribed and (names := [path.name for file, path in written if is_audio(file)]):
+                variables[b"CORRAL_AUDIO_FILES"] = os.fsencode(" ".join(names))
+        return variables
 
     def collect(self, max_bytes: int) -> list[Attachment]:
         """Read the files that the run returned, in name order. Raises `AttachmentError`."""

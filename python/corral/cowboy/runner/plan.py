@@ -42,12 +42,23 @@ class OutputRules:
 
 
 @dataclass(frozen=True, slots=True)
+class VoicePlan:
+    """How audio is handled. ``command`` is the transcriber; an empty one leaves it to the agent."""
+
+    command: tuple[str, ...] | None = None
+    variables: tuple[str, ...] = ()
+    timeout_s: float = 180
+    audio_max_s: int = 600
+
+
+@dataclass(frozen=True, slots=True)
 class ExecPlan:
     command: tuple[str, ...]
     environment: Mapping[str, str]
     turn_timeout_s: float
     output: OutputRules
     redact_secrets: bool = False
+    voice: VoicePlan = VoicePlan()
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +107,7 @@ class AcpPlan:
     default_project: str | None = None
     checkouts_max: int = 20
     shared_memory: bool | None = None
+    voice: VoicePlan = VoicePlan()
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan

@@ -63,6 +63,7 @@ class RunOutcome(StrEnum):
     AGENT_ERROR = "agent_error"
     APPROVAL_EXPIRED = "approval_expired"
     BACKGROUND_STOPPED = "background_stopped"
+    AUDIO_NOT_UNDERSTOOD = "audio_not_understood"
 
 
 REPLY_OUTCOMES = frozenset({RunOutcome.COMPLETED, RunOutcome.INPUT_REQUIRED, RunOutcome.FAILED})
@@ -87,6 +88,7 @@ class RunResult:
     stdout_tail: bytes = field(default=b"", compare=False, repr=False)
     stderr_tail: bytes = field(default=b"", compare=False, repr=False)
     cost_micros: int = 0  # in millionths of the currency that the agent reports
+    heard: bytes = field(default=b"", repr=False)  # begins the reply or notice to audio
 
     @property
     def blank(self) -> bool:
@@ -336,6 +338,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "approval",
         "expires_at_ms",
         "cost_micros",
+        "heard",
         "stdout_tail",
         "stderr_tail",
         "result",
@@ -405,6 +408,7 @@ def _decode_result(frame: Fields) -> RunResult:
         stdout_tail=frame.octets_or_none("stdout_tail") or b"",
         stderr_tail=frame.octets_or_none("stderr_tail") or b"",
         cost_micros=frame.number("cost_micros") if frame.raw("cost_micros") is not None else 0,
+        heard=frame.octets_or_none("heard") or b"",
     )
 
 

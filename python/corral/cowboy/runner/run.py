@@ -79,6 +79,10 @@ class ExecRun(BaseRun):
         """Whether the leader has exited or was killed. Its descendants may still be alive."""
         return self._cause is not None or self._collecting is not None
 
+    def replace_prompt(self, prompt: bytes) -> None:
+        """Call before `go`."""
+        self._prompt = memoryview(prompt)
+
     def go(self) -> None:
         """Release the start barrier, once. Does nothing if the leader was killed while waiting."""
         try:

@@ -9,6 +9,7 @@ from pathlib import Path
 from corral.core import logs
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
+from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.provenance import Activity
 from corral.cowboy.runner.acp.run import AcpRun
@@ -28,13 +29,15 @@ from corral.cowboy.runner.run import EchoRun, ExecRun
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordStore, RunRecord
+from corral.cowboy.runner.transcriber import Transcriber
+from corral.cowboy.runner.voice_run import VoiceRun
 from corral.cowboy.runner.wake import TamqRun
 
 RUNS_MAX = 1024
 FDS_PER_RUN = 6
 FDS_RESERVED = 64
 
-Run = ExecRun | TamqRun | EchoRun | AcpRun
+Run = ExecRun | TamqRun | EchoRun | AcpRun | VoiceRun
 
 _log = logs.get("cowboy.runner")
 
@@ -86,13 +89,21 @@ class Starter:
             for source, plan in plans.items()
             if isinstance(plan, ExecPlan) and plan.redact_secrets
         }
+        self._transcribers = {
+            source: Transcriber(
+                plan.voice, plan.environment, self._launcher, self._scratch(channels)
+            )
+            for source, plan in plans.items()
+            if isinstance(plan, ExecPlan | AcpPlan) and plan.voice.command and channels is not None
+        }
         if channels is not None:
             remove_tree(self._scratch(channels))  # left by a killed runner
 
     @property
     def warm_leaders(self) -> set[int]:
-        """Pids of the ACP agents, which outlive their runs."""
-        return {pid for pool in self._pools.values() for pid in pool.leaders}
+        """Pids of the ACP agents, which outlive their runs, and of the transcribers."""
+        owners: list[Pool | Transcriber] = [*self._pools.values(), *self._transcribers.values()]
+        return {pid for owner in owners for pid in owner.leaders}
 
     def withdraw_question(self, turn: str) -> None:
         """Deny the permission request that was this turn's reply, if it is still open."""
@@ -134,12 +145,16 @@ class Starter:
                 case TamqPlan():
                     self._store.save(record)
                     return Started(TamqRun(plan, request, on_over), record)
-                case AcpPlan():
-                    pool = self._pool_for(request)
-                    self._store.save(record)
-                    return Started(AcpRun(pool, request, on_over, on_progress), record)
-                case ExecPlan():
-                    return self._start_exec(plan, request, record, on_over)
+                case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
+                    transcriber = self._transcribers.get(request.source)
+                    voice = VoiceRun(transcriber, request, on_over, on_progress)
+                    run, record = self._start_agent(
+                        plan, request, record, voice.on_agent_over, voice.on_agent_progress
+                    )
+                    voice.attach(run)
+                    return Started(voice, record)
+                case AcpPlan() | ExecPlan():
+                    return Started(*self._start_agent(plan, request, record, on_over, on_progress))
         except (MetadataError, attachments.AttachmentError) as error:
             raise RefusedError(f"metadata_invalid: {error}") from error
 
@@ -158,6 +173,26 @@ class Starter:
         self._store.save(record)
         return Started(TamqRun(plan, request, on_over), record)
 
+    def _needs_voice_run(self, plan: ExecPlan | AcpPlan, request: PrepareRequest) -> bool:
+        """Without a transcriber, only a program's reply in a chat gets a remark from here."""
+        if not request.attachments:
+            return False
+        if request.source in self._transcribers:
+            return any(map(audio.is_audio, attachments.decode(request.attachments)))
+        if isinstance(plan, AcpPlan) or plan.voice.command is not None or request.chat is None:
+            return False
+        return voice_texts.has_voice_note(request.prompt, request.attachments)
+
+    def _start_agent(
+        self, plan: ExecPlan | AcpPlan, request: PrepareRequest, record: RunRecord,
+        on_over: Callable[[], None], on_progress: Callable[[Progress], None],
+    ) -> tuple[ExecRun | AcpRun, RunRecord]:  # fmt: skip
+        if isinstance(plan, ExecPlan):
+            return self._start_exec(plan, request, record, on_over)
+        pool = self._pool_for(request)
+        self._store.save(record)
+        return AcpRun(pool, request, on_over, on_progress), record
+
     def _pool_for(self, request: PrepareRequest) -> Pool:
         pool = self._pools.get(request.source)
         if pool is None:
@@ -175,7 +210,7 @@ class Starter:
         request: PrepareRequest,
         record: RunRecord,
         on_over: Callable[[], None],
-    ) -> Started:
+    ) -> tuple[ExecRun, RunRecord]:
         environment = run_environment(plan, self._agent, request, record.token)
         files, variables = self._create_files(request, record.token)
         exceeded = self._launcher.limits.watch()
@@ -189,7 +224,7 @@ class Starter:
             raise
         known = self._secrets.get(request.source)
         run = ExecRun(plan, request.prompt, child, containment, on_over, files, exceeded, known)
-        return Started(run, record)
+        return run, record
 
     def _create_files(
         self, request: PrepareRequest, token: str
@@ -200,7 +235,8 @@ class Starter:
         if (root := self._channels) is not None:
             files = TurnFiles(Channel(root, request.session), self._scratch(root), token)
             try:
-                return files, files.create(attached)
+                transcribed = request.source in self._transcribers
+                return files, files.create(attached, transcribed=transcribed)
             except OSError as error:
                 files.remove()
                 reason = error.strerror

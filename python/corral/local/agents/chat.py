@@ -458,7 +458,10 @@ def read_message(prompt: str) -> Message:
     sender = os.environ.get("CORRAL_SENDER", "") if os.environ.get("CORRAL_GROUP") else ""
     message = Message(prompt, sender)
     directory = os.environ.get("CORRAL_ATTACHMENTS_DIR")
+    transcribed = os.environ.get("CORRAL_AUDIO_FILES", "").split()  # the prompt has their words
     for path in sorted(Path(directory).iterdir()) if directory else ():
+        if path.name in transcribed:
+            continue
         try:
             message.add_file(path)
         except OSError:

@@ -108,11 +108,12 @@ def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[
 
 
 def _locate_programs(runner: dict[str, Any], folder: Path) -> dict[str, Any]:
-    match runner.get("command"):
-        case str():
-            raise ConfigError('command: must be a list of words, such as ["tr", "a-z", "A-Z"]')
-        case [str(program), *arguments] if "/" in program:
-            runner["command"] = [locate(program, folder), *arguments]
+    for key, example in (("command", '"tr", "a-z", "A-Z"'), ("transcriber", '"./transcribe"')):
+        match runner.get(key):
+            case str():
+                raise ConfigError(f"{key}: must be a list of words, such as [{example}]")
+            case [str(program), *arguments] if "/" in program:
+                runner[key] = [locate(program, folder), *arguments]
     if isinstance(projects := runner.get("projects"), dict):
         runner["projects"] = {name: _locate_project(one, folder) for name, one in projects.items()}
     if isinstance(servers := runner.get("mcp_servers"), dict):

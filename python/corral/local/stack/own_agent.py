@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import re
+import shlex
 import shutil
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -16,7 +17,7 @@ from corral.core import files
 from corral.core.errors import ConfigError, UsageError
 from corral.cowboy import presets, strictjson
 from corral.cowboy.config import BACKGROUND_TIMEOUT_MAX_S, AcpRunner, McpServer
-from corral.cowboy.doctor.commands import interpreter_problem
+from corral.cowboy.doctor.commands import check_command, interpreter_problem
 from corral.cowboy.runner.environment import for_runs
 from corral.local.servers.redis import write_private
 from corral.local.stack import projects
@@ -92,6 +93,9 @@ class OwnAgent:
             return
         program = self.runner["command"][0]
         variables = {**self.environment(), **self.runner.get("environment", {})}
+        if transcriber := self.runner.get("transcriber"):
+            for found in check_command("transcriber", transcriber, variables.get("PATH")):
+                print(f"up: warning: transcriber: {found.text} ({found.hint})", file=sys.stderr)
         has_rules = Path(program).name == "gemini" and Path(self.directory, "GEMINI.md").exists()
         if has_rules and "GEMINI_CLI_TRUST_WORKSPACE" not in variables:
             warning = "Gemini CLI ignores GEMINI.md unless it trusts this folder"
@@ -142,6 +146,17 @@ def find_url_problem(text: str) -> str:
     return ""
 
 
+def _parse_command(text: str) -> list[str]:
+    """Split a command as a shell would, and make its program's path absolute."""
+    try:
+        words = [text] if "/" in text and os.path.lexists(text) else shlex.split(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    if words and "/" in words[0]:
+        words[0] = str(Path(os.path.expanduser(words[0])).absolute())  # noqa: PTH111  never raises
+    return words
+
+
 def add_options(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group(
         "your own agent",
@@ -161,6 +176,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--model-url", type=http_url, metavar="URL", help="chat with an OpenAI-compatible server")
     add("--model", metavar="NAME", help="the model for --model-url")
     add("--system", metavar="TEXT", help="the system prompt for --model-url; '' removes it")
+    add(
+        "--transcriber", type=_parse_command, metavar="COMMAND", help="for voice notes; gets a path"
+    )
     add("--env", action="append", default=[], metavar="NAME", help="pass on a variable; repeatable")
     add("--env-file", action="append", default=[], metavar="FILE", help="pass on NAME=value lines")
 
@@ -211,6 +229,10 @@ def read_options(
         if agent is None or not agent.is_chat:
             raise UsageError("--system needs --model-url and --model")
         agent.runner["command"] = set_system_prompt(agent.runner["command"], system)
+    if (transcriber := getattr(given, "transcriber", None)) is not None:
+        if agent is None or "command" not in agent.runner:
+            raise UsageError("--transcriber needs an agent", hint="add: -- COMMAND")
+        agent = replace(agent, runner=agent.runner | {"transcriber": transcriber})
     if settings := _read_acp_settings(given):
         if agent is None or agent.runner["kind"] != "acp":
             flags = (

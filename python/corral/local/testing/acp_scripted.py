@@ -34,7 +34,8 @@ The first word of a prompt selects the behaviour:
     remind WHEN   ask for a schedule, through the MCP server `corral`
     crash         exit with status 3
 
-Any other prompt is echoed, with the name and size of each attachment.
+Any other prompt is echoed, with the name and size of each attachment. With the variable
+ACCEPTS_AUDIO, it accepts audio.
 """
 
 import asyncio
@@ -87,7 +88,9 @@ class ScriptedAgent:
     async def initialize(self, **_: Any) -> schema.InitializeResponse:
         self._append("pids", str(os.getpid()))
         capabilities = schema.AgentCapabilities(
-            load_session=True, mcp_capabilities=schema.McpCapabilities(http=True)
+            load_session=True,
+            mcp_capabilities=schema.McpCapabilities(http=True),
+            prompt_capabilities=schema.PromptCapabilities(audio="ACCEPTS_AUDIO" in os.environ),
         )
         return schema.InitializeResponse(protocol_version=1, agent_capabilities=capabilities)
 
@@ -165,7 +168,8 @@ class ScriptedAgent:
                 await behaviour(*arguments)
             case _:
                 links = [block for block in prompt if block.type == "resource_link"]
-                await self._say(f"echo: {text}" + "".join(map(_describe, links)))
+                sounds = [f" [{block.mime_type}]" for block in prompt if block.type == "audio"]
+                await self._say("".join([f"echo: {text}", *map(_describe, links), *sounds]))
 
     async def _do_later(self, name: str, *words: str) -> None:
         script = 'until [ -e "$0" ]; do sleep 0.05; done'

@@ -17,14 +17,16 @@ from corral.core.wire import chats
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
+from corral.cowboy.domain import NOTICES, Outcome
 from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
 from corral.cowboy.redaction import WITHHELD, Secrets
+from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.acp.approvals import as_list, as_object, close_fence
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.tool_calls import FIRST_TITLE
 from corral.cowboy.runner.acp.workspace import Workspace, local_path, replace_links
 from corral.cowboy.runner.directories import write_attachments
-from corral.cowboy.runner.plan import OutputRules
+from corral.cowboy.runner.plan import OutputRules, VoicePlan
 from corral.cowboy.runner.protocol import PrepareRequest
 
 EMBEDDED_MAX_BYTES = 64 * 1024
@@ -42,6 +44,7 @@ _MODEL_IMAGES = re.compile(
     rb"(?P<png>\x89PNG\r\n)|(?P<jpeg>\xff\xd8\xff)|(?P<gif>GIF8[79]a)|(?P<webp>RIFF.{4}WEBP)",
     re.DOTALL,
 )
+_DEFAULT_VOICE = VoicePlan()
 _TOOL_FIELDS = ("name", "title", "kind", "rawInput", "content", "locations")
 _SLASH_COMMAND = re.compile(rb"\s*/[\w:.-]+(\s|\Z)")
 _SENDER_NOTE = "Note from the chat client: this is a group chat. The next message is from {}."
@@ -49,7 +52,10 @@ _RESUMED = "An earlier attempt at this message was interrupted. Part of it may a
 
 
 def prompt_blocks(
-    request: PrepareRequest, capabilities: Mapping[str, object], directory: Path
+    request: PrepareRequest,
+    capabilities: Mapping[str, object],
+    directory: Path,
+    voice: VoicePlan = _DEFAULT_VOICE,
 ) -> list[dict[str, object]]:
     """Build the prompt. Attached files are also written to `directory`. Raises `OSError`."""
     texts = [request.prompt.decode(errors="replace"), _RESUMED if request.resumed else ""]
@@ -63,8 +69,38 @@ def prompt_blocks(
             blocks.append({"type": "text", "text": f"Attached link: {attachment.body.decode()}"})
         else:
             (path,) = write_attachments(directory, [attachment])
-            blocks.append(_file_block(attachment, path, capabilities))
+            is_heard = voice.command is None and audio.is_audio(attachment)
+            if is_heard and not _find_audio_problem(attachment, capabilities, voice):
+                data = base64.b64encode(attachment.body).decode()
+                media_type = audio.find_media_type(attachment)
+                blocks.append({"type": "audio", "data": data, "mimeType": media_type})
+            else:
+                blocks.append(_file_block(attachment, path, capabilities))
     return blocks
+
+
+def explain_unheard_audio(
+    request: PrepareRequest, capabilities: Mapping[str, object], voice: VoicePlan
+) -> tuple[str, bool]:
+    """Return what to tell the sender of audio that neither a transcriber nor the agent takes, and
+    whether the message has anything else for the agent.
+    """
+    files = attachments.decode(request.attachments) if voice.command is None else []
+    problems = [_find_audio_problem(f, capabilities, voice) for f in files if audio.is_audio(f)]
+    problem = next(filter(None, problems), "")
+    if not problem:
+        return "", True
+    if all(problems) and voice_texts.is_only_audio(request.prompt, files):
+        return f"{NOTICES[Outcome.AUDIO_NOT_UNDERSTOOD]} ({problem})", False
+    return voice_texts.format_problem(problem), True
+
+
+def _find_audio_problem(
+    file: Attachment, capabilities: Mapping[str, object], voice: VoicePlan
+) -> str:
+    if not capabilities.get("audio"):
+        return voice_texts.NO_TRANSCRIBER
+    return voice_texts.check_length(file, voice.audio_max_s)
 
 
 def is_slash_command(prompt: bytes) -> bool:

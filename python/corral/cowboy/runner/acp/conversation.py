@@ -29,7 +29,12 @@ from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa:
 from corral.cowboy.runner.acp.approvals import as_object
 from corral.cowboy.runner.acp.background import Background
 from corral.cowboy.runner.acp.choices import Choice
-from corral.cowboy.runner.acp.content import Transcript, is_slash_command, prompt_blocks
+from corral.cowboy.runner.acp.content import (
+    Transcript,
+    explain_unheard_audio,
+    is_slash_command,
+    prompt_blocks,
+)
 from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.errors import LoginRequiredError, NotFoundError
 from corral.cowboy.runner.acp.forms import Form
@@ -306,6 +311,13 @@ class Conversation:
         if command:
             self.transcript.add_paragraph(await self._settings.run_command(command, argument))
             return "end_turn"
+        remark, has_more = explain_unheard_audio(
+            request, self._prompt_capabilities, self._plan.voice
+        )
+        if remark:
+            self.transcript.add_remark(remark)
+        if not has_more:
+            return "end_turn"
         if self._plan.late_output and self._record is not None and not self.late.enabled:
             self.late.start(Background(self._record), self._agent_name, request)
         await self.late.wait_until_silent()
@@ -348,7 +360,9 @@ class Conversation:
     async def _send_prompt(self, request: PrepareRequest) -> str:
         self.workplace.provenance.set_working(working=True)
         self._settings.start_spending(request)
-        blocks = prompt_blocks(request, self._prompt_capabilities, self._attachments)
+        blocks = prompt_blocks(
+            request, self._prompt_capabilities, self._attachments, self._plan.voice
+        )
         if not (self._instructed or is_slash_command(request.prompt)):
             blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
             self._instructed = True

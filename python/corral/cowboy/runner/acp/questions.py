@@ -15,8 +15,8 @@ from corral.cowboy.runner.tasks import report_errors
 
 WITHDRAWN = "The agent withdrew its request before your answer."
 FILE_REFUSED = (
-    "A file cannot answer this question, so the agent did not get your message. Answer in words, "
-    "and send the file afterwards."
+    "A file cannot answer this question, so the agent did not get your message. Nor can a voice "
+    "note. Type your answer, and send the file afterwards."
 )
 WITHDRAWAL_REPEAT_INITIAL_S = 1.0
 WITHDRAWAL_REPEAT_MAX_S = 30.0

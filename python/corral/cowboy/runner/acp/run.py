@@ -72,6 +72,15 @@ class AcpRun(BaseRun):
         self._answers = self._conversation is None or self._conversation.question is not None
         self._task: asyncio.Task[None] | None = None
 
+    @property
+    def is_answer(self) -> bool:
+        """Whether the turn is meant for a question, and is no prompt."""
+        return self._answers
+
+    def replace_prompt(self, prompt: bytes) -> None:
+        """Call before `go`."""
+        self._request = replace(self._request, prompt=prompt)
+
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
         if self._conversation is None:

@@ -1,0 +1,113 @@
+"""Run a source's transcriber on a message's audio, contained like any other run."""
+
+import asyncio
+import os
+import secrets
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from corral.core import logs
+from corral.cowboy.attachments import Attachment
+from corral.cowboy.runner import audio, voice_texts
+from corral.cowboy.runner.directories import remove_tree, write_attachments
+from corral.cowboy.runner.outcome import Cause, notice
+from corral.cowboy.runner.plan import (
+    DEFAULT_ENVIRONMENT,
+    TOKEN_VARIABLE,
+    ExecPlan,
+    OutputRules,
+    VoicePlan,
+)
+from corral.cowboy.runner.protocol import RunOutcome, RunResult
+from corral.cowboy.runner.run import ExecRun
+from corral.cowboy.runner.supervision.launcher import Launcher
+from corral.cowboy.runner.supervision.store import RecordPhase
+from corral.cowboy.runner.voice_texts import Hearing
+
+TRANSCRIPT_MAX_BYTES: Final = 64 * 1024
+# Of the agent's variables, a transcriber gets these and `transcriber_variables`.
+INHERITED: Final = (
+    "PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR", "XDG_CACHE_HOME",
+)  # fmt: skip
+
+_log = logs.get("cowboy.runner")
+
+
+class Transcriber:
+    """`leaders` has the pids of its running processes, which only their own run may reap."""
+
+    def __init__(
+        self, plan: VoicePlan, environment: Mapping[str, str], launcher: Launcher, scratch: Path
+    ) -> None:
+        self.plan = plan
+        self.leaders: set[int] = set()
+        names = (*INHERITED, *plan.variables)
+        self._environment = {name: environment[name] for name in names if name in environment}
+        self._launcher, self._scratch = launcher, scratch.absolute()
+
+    async def hear(
+        self, file: Attachment, timeout_s: float, stop: asyncio.Event
+    ) -> tuple[Hearing, bytes]:
+        """Transcribe a file, and return the end of the program's stderr too.
+
+        When this returns, all of its processes are gone. `stop` kills them.
+        """
+        if problem := voice_texts.check_length(file, self.plan.audio_max_s):
+            return Hearing(file, problem=problem), b""
+        token = secrets.token_hex(16)
+        directory = self._scratch / f"{token}.audio"
+        try:
+            copy = Attachment("base64", file.body, f"audio{audio.choose_suffix(file)}")
+            (path,) = write_attachments(directory, [copy])
+            result = await self._run(path, token, timeout_s, stop)
+        except OSError as error:
+            result = notice(RunOutcome.START_FAILED, error.strerror or "")
+        finally:
+            remove_tree(directory)
+        if result.outcome == RunOutcome.COMPLETED:
+            transcript = voice_texts.clean_transcript(result.reply)
+            problem = "" if transcript else voice_texts.NO_SPEECH
+            return Hearing(file, transcript, problem), result.stderr_tail
+        if not stop.is_set():
+            _log.warning("transcriber_failed", outcome=result.outcome, detail=result.detail)
+        return Hearing(file, problem=self._describe_failure(result)), result.stderr_tail
+
+    async def _run(
+        self, path: Path, token: str, timeout_s: float, stop: asyncio.Event
+    ) -> RunResult:
+        rules = OutputRules(False, TRANSCRIPT_MAX_BYTES)
+        plan = ExecPlan(
+            (*(self.plan.command or ()), str(path)), self._environment, timeout_s, rules
+        )
+        given = {os.fsencode(name): os.fsencode(value) for name, value in plan.environment.items()}
+        environment = {**DEFAULT_ENVIRONMENT, **given, TOKEN_VARIABLE: token.encode()}
+        record = self._launcher.record(f"transcriber-{token}", 1, token).at(RecordPhase.WENT)
+        exceeded = self._launcher.limits.watch()
+        child, containment, record = self._launcher.launch(record, plan.command, environment)
+        self.leaders.add(child.pid)
+        over = asyncio.Event()
+        run = ExecRun(plan, b"", child, containment, over.set, exceeded=exceeded)
+
+        async def kill_on_stop() -> None:
+            await stop.wait()
+            run.end(Cause.KILL, "")
+
+        killer = asyncio.create_task(kill_on_stop())
+        run.go()
+        await over.wait()
+        killer.cancel()
+        self.leaders.discard(child.pid)
+        self._launcher.store.remove(record)
+        return run.result or notice(RunOutcome.KILLED)
+
+    def _describe_failure(self, result: RunResult) -> str:
+        match result.outcome:
+            case RunOutcome.TIMEOUT:
+                limit = f"transcriber_timeout_s is {self.plan.timeout_s:g} s"
+                return f"the transcriber ran out of time; {limit}"
+            case RunOutcome.START_FAILED:
+                return f"the transcriber could not be started: {result.detail}"
+            case RunOutcome.REPLY_TOO_LARGE | RunOutcome.OUTPUT_INVALID:
+                return f"the transcriber's output was {result.detail}"
+        return f"the transcriber failed: {result.detail}"

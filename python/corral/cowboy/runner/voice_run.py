@@ -1,0 +1,131 @@
+"""A turn whose audio is transcribed before its agent starts.
+
+The agent waits at its barrier meanwhile, and the turn's record stays `prepared`. If the runner
+dies, the turn has therefore executed nothing, and is dispatched again under every policy.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+
+from corral.core.clock import mono_s
+from corral.core.crashpoints import crashpoint, register
+from corral.cowboy import attachments
+from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
+from corral.cowboy.runner import audio, voice_texts
+from corral.cowboy.runner.acp.run import AcpRun
+from corral.cowboy.runner.acp.schedule_tool import split_context
+from corral.cowboy.runner.base_run import BaseRun
+from corral.cowboy.runner.outcome import Cause, notice
+from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.run import ExecRun
+from corral.cowboy.runner.tasks import report_errors
+from corral.cowboy.runner.transcriber import Transcriber
+from corral.cowboy.runner.voice_texts import Hearing
+
+TRANSCRIBED = register(
+    "runner.audio.transcribed", "the audio is transcribed, the agent has not started"
+)
+
+
+class VoiceRun(BaseRun):
+    """Wraps the agent's run. Call `attach`, then `transcribe`, and `go` once that has finished.
+
+    Without a transcriber, it only tells the sender so.
+    """
+
+    def __init__(
+        self, transcriber: Transcriber | None, request: PrepareRequest,
+        on_over: Callable[[], None], on_progress: Callable[[Progress], None],
+    ) -> None:  # fmt: skip
+        super().__init__(on_over)
+        self._transcriber, self._request, self._on_progress = transcriber, request, on_progress
+        self._heard = b""
+        self._refusal: RunResult | None = None
+        self._stop = asyncio.Event()
+        self._listening: asyncio.Task[None] | None = None
+
+    def attach(self, run: ExecRun | AcpRun) -> None:
+        """`run` must report to `on_agent_over` and `on_agent_progress`."""
+        self._run, self.identity = run, run.identity
+
+    @property
+    def ending(self) -> bool:
+        return self._run.ending
+
+    def transcribe(self, on_ready: Callable[[], None]) -> None:
+        """Start transcribing. `on_ready` is called if the agent should then get the message."""
+        self.phase = RunPhase.RUNNING
+        if self._transcriber is None:
+            self._heard = voice_texts.format_problem(voice_texts.NO_TRANSCRIBER).encode()
+            on_ready()
+        else:
+            listening = self._listen(self._transcriber, on_ready)
+            self._listening = report_errors(asyncio.create_task(listening))
+
+    def go(self) -> None:
+        self._run.go()
+
+    def end(self, cause: Cause, note: str) -> None:
+        if self._cause is None:
+            self._cause = cause
+        self._stop.set()
+        if self._run.phase is not RunPhase.FINISHED:
+            self._run.end(cause, note)
+
+    def on_agent_progress(self, progress: Progress) -> None:
+        if not progress.withdrawn:
+            progress = replace(progress, text=(self._heard + b"\n\n" + progress.text).strip())
+        self._on_progress(progress)
+
+    def on_agent_over(self) -> None:
+        self._stop.set()
+        if self._listening is None:  # otherwise the transcriber's processes must be gone first
+            self._report_result()
+
+    async def _listen(self, transcriber: Transcriber, on_ready: Callable[[], None]) -> None:
+        files = attachments.decode(split_context(self._request)[0].attachments)
+        deadline_s = mono_s() + transcriber.plan.timeout_s
+        hearings: list[Hearing] = []
+        stderr = b""
+        for file in filter(audio.is_audio, files):
+            if not self._stop.is_set():
+                hearing, tail = await transcriber.hear(file, deadline_s - mono_s(), self._stop)
+                hearings.append(hearing)
+                stderr = tail or stderr
+        self._listening = None
+        if self._run.phase is RunPhase.FINISHED:
+            self._report_result()
+        elif not self._run.ending:
+            crashpoint(TRANSCRIBED)
+            is_answer = isinstance(self._run, AcpRun) and self._run.is_answer
+            has_more = is_answer or not voice_texts.is_only_audio(self._request.prompt, files)
+            if has_more or any(hearing.transcript for hearing in hearings):
+                self._pass_on(hearings)
+                on_ready()
+            else:
+                refusal = notice(RunOutcome.AUDIO_NOT_UNDERSTOOD, hearings[0].problem)
+                self._refusal = replace(refusal, stderr_tail=stderr)
+                self._run.end(Cause.KILL, "")
+
+    def _pass_on(self, hearings: list[Hearing]) -> None:
+        """The files stay attached, and a message with files approves nothing."""
+        self._run.replace_prompt(voice_texts.build_prompt(self._request.prompt, hearings))
+        self._heard = voice_texts.format_heard(hearings)
+        self._on_progress(Progress(self._request.turn, self._request.attempt, self._heard, b""))
+
+    def _report_result(self) -> None:
+        result = self._run.result
+        self.stderr_bytes = self._run.stderr_bytes
+        if self._refusal is not None and self._cause is None:
+            result = self._refusal
+        elif result is not None and not self._is_quiet(result):
+            result = replace(result, heard=self._heard)
+        self._finish(result)
+
+    def _is_quiet(self, result: RunResult) -> bool:
+        """Whether the producer asked for the quiet word, as a webhook may, and got it."""
+        if result.outcome != RunOutcome.COMPLETED or result.attachments:
+            return False
+        is_asked = QUIET_REPLY.encode() in self._request.prompt
+        return is_asked and (result.blank or is_quiet_word(result.reply.decode(errors="replace")))
