@@ -95,10 +95,11 @@ def _parse_schedule(text: str) -> tuple[str, dict[str, str]]:
 
 
 def _parser(command_name: str) -> argparse.ArgumentParser:
+    when = "now and at boot, with systemd" if command_name == "service install" else "until Ctrl-C"
     parser = argparse.ArgumentParser(
         prog=f"{hints.program()} {command_name}",
         usage="%(prog)s [--bridge | --account USER] [OPTION…] [PROCESS…] [-- COMMAND…]",
-        description="Run a local deployment until Ctrl-C. Its data is kept for the next start.",
+        description=f"Run a local deployment {when}. Its data is kept for the next start.",
         allow_abbrev=False,
     )
     add = parser.add_argument

@@ -17,7 +17,9 @@ BLOCKED: Final = (
     "If `cowboy status` shows a source as blocked, Redis is newer than the ledger: run"
     " `cowboy adopt AGENT` and follow its advice, or restore another backup."
 )
-folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path, file_okay=False))
+folder = click.argument(
+    "folder", metavar="BACKUP", type=click.Path(path_type=Path, file_okay=False)
+)
 deployment_option = click.option(
     "--dir",
     "deployment",
@@ -32,9 +34,9 @@ deployment_option = click.option(
 @json_option
 @click.pass_obj
 def backup(output: Output, folder: Path, deployment: Path | None = None) -> None:
-    """Back up a `corral up` or a NixOS host into DIR.
+    """Back up a `corral up` or a NixOS host into BACKUP.
 
-    DIR must be new or empty. The services keep running. The backup contains messages, secrets and
+    The folder must be new or empty. The services keep running. It will hold messages, secrets and
     encryption keys: keep it as private as the host. Run it as root on a NixOS host.
 
     \b
@@ -61,8 +63,8 @@ def backup(output: Output, folder: Path, deployment: Path | None = None) -> None
 @click.command()
 @folder
 @deployment_option
-@click.option("--check", is_flag=True, help="Verify the checksums in DIR; restore nothing.")
-@click.option("--replace", is_flag=True, help="Overwrite existing state, which is lost.")
+@click.option("--check", is_flag=True, help="Verify the checksums in BACKUP; restore nothing.")
+@click.option("--replace", is_flag=True, help="Replace existing state; on NixOS it is lost.")
 @click.option("--keep-synapse", is_flag=True, help="Restore everything except Synapse.")
 @json_option
 @click.pass_obj
@@ -74,7 +76,7 @@ def restore(
     keep_synapse: bool = False,
     deployment: Path | None = None,
 ) -> None:
-    """Restore the backup in DIR.
+    """Restore the backup in the folder BACKUP.
 
     Stop the services first. On a NixOS host, leave PostgreSQL running and run this as root. Nothing
     is changed if a file is damaged, a service is running, or state exists and --replace is not
@@ -143,13 +145,17 @@ def _report_outcome(deployment: Path) -> Iterator[None]:
 
 def _restore_deployment(directory: Path, source: Path, *, replace: bool) -> list[str]:
     """Return the commands to run next."""
-    from corral.local import hints
+    from corral.local import hints, unit_file
     from corral.local.backups.restore import restore
 
+    start = "up"
+    with contextlib.suppress(CorralError):  # a unit that Corral did not write
+        if unit_file.read_directory() == directory:
+            start = "service install"
     os.umask(0o077)
     restore(directory, source, _print_progress, replace=replace)
     option = shlex.join(["--dir", str(directory)])
-    return [f"{hints.program()} {command} {option}" for command in ("up", "doctor")]
+    return [f"{hints.program()} {command} {option}" for command in (start, "doctor")]
 
 
 def _prepare_process() -> None:
