@@ -88,10 +88,10 @@ async def test_files_travel_both_ways_across_gateway_kills(chain, room):
     data = bytes(range(256)) * 8192  # more than a request without attachments may have
     url = await room.person.upload(data, "application/octet-stream")
     await chain.arm(GATEWAY, f"{crashpoints.SENT}:1")
-    await room.ask("read this", msgtype="m.file", filename="data.bin", url=url)
+    await room.ask("see this", msgtype="m.file", filename="data.bin", url=url)
     await chain.killed(GATEWAY)
     await chain.start(GATEWAY)
-    assert (await room.final("echo:"))["body"] == f"echo: read this [data.bin: {len(data)} bytes]"
+    assert (await room.final("echo:"))["body"] == f"echo: see this [data.bin: {len(data)} bytes]"
 
     await chain.arm(GATEWAY, f"{crashpoints.SETTLED}:1")
     await room.ask("picture")

@@ -79,7 +79,7 @@ async def chain(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> AsyncIterato
     if found is None or not (found.folder / "pg_dump").exists():
         pytest.skip(f"no PostgreSQL {MAJOR} with pg_dump on this machine")
     ready_to_start()
-    monkeypatch.setattr(bridge, "choose_postgres", lambda: found)
+    monkeypatch.setattr(bridge, "choose_postgres", lambda _: found)
     async with ChainStack() as made:
         systemctl = tmp_path / "systemctl"
         systemctl.write_text(SYSTEMCTL, encoding="ascii")

@@ -111,7 +111,8 @@ class OwnAgent:
             hint = "write the program and its arguments as separate words, without quotes"
         for preset in presets.load().values():
             if preset.runner.command[0] == program:
-                hint = f"install it with: npm install -g {preset.npm}@{preset.version}"
+                package = f"{preset.npm}@{preset.version}"
+                hint = f"install it with: npm install -g --prefix ~/.local {package}"
         raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
 
 

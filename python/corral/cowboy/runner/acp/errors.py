@@ -4,7 +4,7 @@ import re
 
 from corral.cowboy.runner.protocol import RunOutcome
 
-LOGIN = "it needs a login or an API key"
+LOGIN = "it needs a valid login or API key"
 _LOGIN_STEPS = {
     "claude": "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`",
     "codex": "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user",
