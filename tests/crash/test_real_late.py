@@ -52,7 +52,7 @@ async def test_claude_reports_on_a_command_across_kills(lab, agent):
         await person.until(lambda: "late_output" in chain.log_of(RUNNER), "the report")
         await asyncio.gather(*map(chain.start, victims))
 
-        question = await room.sees("echo rebuilt | tee")
+        question = await room.sees("\necho rebuilt | tee")
         await asyncio.gather(*map(chain.kill, victims))
         await asyncio.gather(*map(chain.start, victims))
         await room.answer(question, "yes")
