@@ -146,8 +146,12 @@ def test_the_room_and_the_doctor_name_the_cause(reachable):
             assert requests == [["-terse", "hi"]]
             assert shell.say("!model").startswith("The model is")
             fail("long", chat.TOO_LONG)
-            assert not is_diagnosed(chat.TOO_LONG)  # one sender's mistake is no fault
-            fail("long", chat.TOO_LONG, times=2)
+            until(lambda: is_diagnosed(chat.TOO_LONG), 60, "the doctor to warn")
+            shell.run("doctor")  # one sender's mistake is no fault
+            assert shell.say("hi") == "Hello."
+            until(lambda: not is_diagnosed(chat.TOO_LONG), 60, "the warning to end")
+            fail("long", chat.TOO_LONG, times=3)
+            until(lambda: is_diagnosed("its last 3 runs failed"), 60, "a fault")
             until(lambda: is_diagnosed(chat.TOO_LONG), 60, "the doctor to name the length")
             fail("key", chat.BAD_KEY)
             until(lambda: is_diagnosed(chat.BAD_KEY), 60, "the doctor to name the key")

@@ -3,7 +3,7 @@
 import os
 from typing import Final
 
-from corral.core.diagnosis.findings import Finding, fault
+from corral.core.diagnosis.findings import Finding, fault, warning
 
 FAILED_RUNS_MIN: Final = 3  # in a row
 # A disk is nearly full below both of these, so that neither a small nor a large one is misjudged.
@@ -16,6 +16,7 @@ FAILED_OUTCOMES: Final = (
 )  # fmt: skip
 # Outcomes of a run that finished without a usable reply.
 UNUSABLE_OUTCOMES: Final = ("output_invalid", "reply_blank")
+_RUN_HINT: Final = "fix the cause, and send it a message; for details, run: corral trace {}"
 
 
 def check_runs(check: str, failures: int, cause: str, request_id: str) -> Finding | None:
@@ -23,8 +24,13 @@ def check_runs(check: str, failures: int, cause: str, request_id: str) -> Findin
     if failures < FAILED_RUNS_MIN:
         return None
     text = f"its last {failures} runs failed: {cause}"
-    hint = f"fix the cause, and send it a message; for details, run: corral trace {request_id}"
-    return fault(check, "agent_failing", text, hint)
+    return fault(check, "agent_failing", text, _RUN_HINT.format(request_id))
+
+
+def describe_failed_run(check: str, cause: str, request_id: str) -> Finding:
+    """One failure may be its sender's mistake, so it is only a warning."""
+    text = f"its last run failed: {cause}"
+    return warning(check, "last_run_failed", text, _RUN_HINT.format(request_id))
 
 
 def check_disk(path: str | os.PathLike[str]) -> Finding | None:

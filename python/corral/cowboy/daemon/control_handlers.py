@@ -75,6 +75,7 @@ class ControlHandlers:
             },
             "sources": sources,
             "faults": [finding.as_dict() for finding in await self._faults.refresh()],
+            "warnings": [finding.as_dict() for finding in self._faults.warnings.values()],
         }
 
     def list_blocked(self) -> list[str]:

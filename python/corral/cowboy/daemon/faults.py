@@ -29,6 +29,7 @@ class Faults:
         self._done: dict[str, int] = {}
         self.failed_runs: dict[str, int] = {}  # in a row, by source
         self.failing: dict[str, Finding | None] = {}
+        self.warnings: dict[str, Finding] = {}  # of sources with too few failures for a fault
         self.disk: Finding | None = None
 
     async def refresh(self) -> list[Finding]:
@@ -51,8 +52,11 @@ class Faults:
 
         failed = await self._daemon.writer.submit(read)
         self.failed_runs[source], self.failing[source] = len(failed), None
+        self.warnings.pop(source, None)
         for turn_id, outcome, detail in failed[:1]:
             cause = NOTICES.get(Outcome(outcome), REPORTED)
             if detail and outcome != Outcome.FAILED:
                 cause += f" ({detail})"
             self.failing[source] = health.check_runs(f"runs {source}", len(failed), cause, turn_id)
+            if self.failing[source] is None:
+                self.warnings[source] = health.describe_failed_run(f"runs {source}", cause, turn_id)

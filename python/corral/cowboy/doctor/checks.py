@@ -119,6 +119,8 @@ def check_daemon(facts: Examined) -> Iterator[Finding]:
         yield ok("daemon", f"answers, version {version}")
     for found in facts.daemon.status.get("faults", ()):
         yield fault(found["check"], found["code"], found["text"], found["hint"])
+    for found in facts.daemon.status.get("warnings", ()):
+        yield warning(found["check"], found["code"], found["text"], found["hint"])
 
 
 def check_poll(facts: Examined) -> Iterator[Finding]:
