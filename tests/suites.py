@@ -36,18 +36,23 @@ SLOW = (
     "unit/cowboy/engine/test_every_event.py",
     ".*::test_a_planted_",  # mutations
     "contract/compat/test_stores.py::test_(open_work|acp_session)",  # .ci/run runs these itself
+    r"contract/compat/test_stores.py::test_tamq.*\[0.[23]",  # the same schema as 0.1
     # Kills at operators' commands, and around notices and progress.
     "crash/test_tamq_kills.py::.*(a_retry|a_rebinding|the_registration|the_session_has_ended)",
     "crash/test_gateway_kills.py::.*(a_cancel|an_overdue_task|requeueing)",
     r"crash/test_bridge_kills.py::.*\[(placeholder|progress|partial|edit|notice|part)\.sent",
     r"crash/test_bridge_kills.py::.*\[(never_left|poll|finish|control.prepared-cancel|cancel)",
     # Further kills at points that another quick test kills.
+    r"crash/test_tamq_kills.py::.*\[tamq.(lease|terminal.(typing|pasted))",
     "crash/test_tamq_kills.py::.*(into_a_pty|delivered_again|half_submitted|the_tmux_server)",
     r"crash/test_bridge_kills.py::.*\[(.*-(slow|quiz|show|direct)|claim.woken-.*|finish.c.*)\]",
     r"crash/test_bridge_kills.py::.*\[(un)?pin.sent|.*\[(placeholder|part|question).committed",
 )
 # Tests that are imported from a quick module to run again, and so carry its marker.
-REPEATS = ("contract/bridge/encryption/test_conversations.py::test_(?!a_newcomer|a_reaction)",)
+REPEATS = (
+    "contract/bridge/encryption/test_conversations.py",
+    "contract/bridge/account/test_rooms.py::test_(?!typed_mentions)",
+)
 # Stores, protocols and command lines: the places where a library's version matters.
 OLDEST = (
     "unit/(backup|bridge|core|gateway|overview)/",

@@ -18,7 +18,6 @@ async def assert_one_reply_each(house):
     assert {len(replies) for replies in (await house.by_entry("a2a")).values()} == {1}
 
 
-@pytest.mark.quick
 async def test_the_runner_dies_at_every_point(tmp_path):
     async with house_with(scripted(tmp_path), {RUNNER: in_turn(ACP)}) as house:
         await house.start()

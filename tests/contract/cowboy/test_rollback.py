@@ -59,7 +59,6 @@ async def test_only_lost_replies_get_a_notice(backend, source):
         assert len(house.starts()) == len(entries)
 
 
-@pytest.mark.quick
 async def test_a_snapshot_older_than_the_first_start_and_a_kill_during_recovery(one_backend):
     arms = {DAEMON: {1: ("cowboy.replying.committed:1=self",)}}
     async with House(one_backend, **slow_reclaim("a2a"), arms=arms) as house:

@@ -23,7 +23,6 @@ from tests.harness.console import Console
 FAILING = 'read -r text; case $text in *fail*) echo "$text" >&2; exit 3;; esac; echo "$text"'
 
 
-@pytest.mark.quick
 def test_up_serves_its_console_only_with_the_token_and_without_content(reachable):
     shell = Shell(reachable)
     with shell.up("--", "sh", "-c", FAILING):

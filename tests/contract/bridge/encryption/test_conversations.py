@@ -116,7 +116,6 @@ async def test_two_agents_share_a_room_and_one_is_shown_the_others_reply(bridge,
     assert bridge.prompts() == ["hello both", "hello both", quoting]
 
 
-@pytest.mark.quick
 async def test_a_newcomer_gets_nothing_that_was_encrypted_for_others(bridge, alice, bob):
     room = await alice.room(DIGEST, preset=nio.RoomPreset.public_chat)  # its history is shared
     await alice.sees(room, DIGEST, "Hi, I am")
@@ -129,7 +128,6 @@ async def test_a_newcomer_gets_nothing_that_was_encrypted_for_others(bridge, ali
     assert bridge.prompts() == [f"repeat\n\n{UNREADABLE}\n\n{history}"]
 
 
-@pytest.mark.quick
 async def test_a_reaction_does_not_approve(bridge, alice, direct):
     await alice.say(direct, "ask Deploy?")
     await test_intent.react(alice, direct, await alice.sees(direct, ECHO, "Deploy?"))

@@ -25,7 +25,6 @@ async def until_warned(bridge, *codes):
     await wait.until_async(is_reached, TIMEOUT_S, f"the warnings {codes}")
 
 
-@pytest.mark.quick
 async def test_a_retry_with_more_events_is_admitted_and_a_resend_is_found(bridge, alice, group):
     await bridge.settled(alice.timeline[group][-1]["event_id"])
     bridge.killed.armed.append(f"{crashpoints.REPLY_SENT}:1")  # for the start after the next
@@ -85,7 +84,6 @@ async def test_a_question_is_posted_once_across_a_kill(bridge, alice, group):
     assert crashpoints.QUESTION_SENT in bridge.killed.kills()
 
 
-@pytest.mark.quick
 async def test_catch_up_finds_a_lost_message_behind_many_others(bridge, alice, group):
     bridge.proxy.quirks |= {Quirk.LOSES_TRANSACTIONS, Quirk.NO_TIMELINES}
     lost = await alice.say(group, "@echo lost")

@@ -329,7 +329,8 @@ def test_the_agent_has_the_verbs_that_the_daemon_sends(deployment: Deployment) -
     paths = [cowboy / "streams" / "consumer.py", *sorted((cowboy / "lua").glob("*.lua"))]
     sent = set().union(*(verbs_in(path, commands) for path in paths))
     # WAITAOF is granted only by an option, because Redis 7.0 rejects it in an ACL file.
-    sent |= verbs_in(PACKAGE / "core" / "redis.py", commands) - policy.HANDSHAKE - {"waitaof"}
+    connection = PACKAGE / "core" / "redis" / "connection.py"
+    sent |= verbs_in(connection, commands) - policy.HANDSHAKE - {"waitaof"}
     assert {"xreadgroup", "xadd"} <= sent
     assert sent == set(map(container, policy.AGENT_VERBS))
 
