@@ -108,4 +108,10 @@ def _finals(evidence: Evidence) -> dict[tuple[str, str], Seen]:
     for seen in evidence.seen:
         if seen.outcome != "held":
             finals.setdefault((seen.source, seen.in_reply_to), seen)
+    # If a send's response was lost, the reply may be to the entry of that earlier attempt.
+    named = {(seen.source, seen.binding.message_id): seen for seen in finals.values()}
+    for sent in evidence.sent:
+        earlier = named.get((sent.source, sent.binding.message_id))
+        if earlier and sent.lost_answers and sent.binding.message_id and sent.label != "duplicate":
+            finals.setdefault((sent.source, sent.entry_id), earlier)
     return finals

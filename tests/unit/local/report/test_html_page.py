@@ -1,5 +1,6 @@
 """A run's HTML report shows its processes and messages, and is one safe, self-contained file."""
 
+from dataclasses import replace
 from html.parser import HTMLParser
 from pathlib import Path
 
@@ -122,6 +123,16 @@ def test_a_lane_has_the_spans_between_starts_and_ends() -> None:
         Lane("redis", [(90, 99)], []),
     ]
     assert html_data.lanes([]) == []
+
+
+def test_a_repeated_send_is_shown_with_the_reply_to_its_first_attempt():
+    evidence = clean(5)
+    pairs = zip(evidence.sent, html_data.messages(evidence), strict=True)
+    first = next(s for s, shown in pairs if shown.outcome == "answered" and s.binding.message_id)
+    for lost_answers, outcome in ((1, "answered"), (0, "no reply")):
+        again = replace(first, entry_id="9999999999999-0", lost_answers=lost_answers)
+        [shown] = html_data.messages(replace(evidence, sent=[again]))
+        assert shown.outcome == outcome
 
 
 def test_a_simulated_run_is_shown_whole() -> None:
