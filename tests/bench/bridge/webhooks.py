@@ -13,6 +13,7 @@ from tests.bench.bridge.stand import AGENT, SERVER_NAME, SQL, BridgeStand, Line
 KEY = b"the key of the benchmark"
 HOOKS = 20  # each has a room, and a room's queue is limited
 PAYLOAD_BYTES = 1_000
+STEP_DELIVERIES = intake.STEP_EVENTS // 2  # webhooks may fill only half of the queue
 BUDGET = {"runs": 1_000, "run_time_s": 7_200, "cost": 10}  # as in `corral up`, with more runs
 
 
@@ -31,7 +32,7 @@ async def post_all(stand: BridgeStand, port: int, name: str, count: int) -> floa
     line, took = Line(port), []
     for number in range(count):
         took.append(post(line, number % HOOKS, f"{name}-{number}"))
-        if (number + 1) % intake.STEP_EVENTS == 0 or number + 1 == count:
+        if (number + 1) % STEP_DELIVERIES == 0 or number + 1 == count:
             await stand.sql.execute(SQL["clear"])
     line.close()
     return intake.summed(took, 1)["transactions_per_s"]
