@@ -1,6 +1,5 @@
 """cowboy's `COWBOY_*` settings, and the paths derived from them for each agent."""
 
-import os
 import pwd
 import re
 from collections.abc import Iterator
@@ -221,11 +220,5 @@ def _agent(name: str) -> str:
 
 
 def _socket(path: Path, setting: str) -> Path:
-    length = len(os.fsencode(path))
-    if length > SOCKET_PATH_MAX_BYTES:
-        raise ConfigError(
-            f"{setting}: the socket {path} has a path of {length} bytes, "
-            f"the limit is {SOCKET_PATH_MAX_BYTES}",
-            hint=f"set COWBOY_{setting.upper()} to a shorter path",
-        )
+    sockets.check_path(path, setting, hint=f"set COWBOY_{setting.upper()} to a shorter path")
     return path

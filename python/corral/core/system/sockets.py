@@ -39,14 +39,14 @@ def credentials(connection: socket.socket) -> Credentials:
     return Credentials._make(_CREDENTIALS.unpack(raw))
 
 
-def check_path(path: Path, setting: str) -> None:
+def check_path(path: Path, setting: str, *, hint: str = "use a shorter directory") -> None:
     """Raise `ConfigError`, naming `setting`, if the path is too long for a Unix socket."""
     length = len(os.fsencode(path))
     if length > PATH_MAX_BYTES:
         raise ConfigError(
             f"{setting}: the socket {path} has a path of {length} bytes, "
             f"the limit is {PATH_MAX_BYTES}",
-            hint="use a shorter directory",
+            hint=hint,
         )
 
 
