@@ -20,7 +20,7 @@ from pydantic import BaseModel, ConfigDict
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger import declared as ledger
 from corral.bridge.ledger.database import Target
-from corral.bridge.matrix.api import Api, HomeserverError
+from corral.bridge.matrix.api import Api, HomeserverError, read_optional
 from corral.bridge.matrix.directory import DECLARED_CHAT
 from corral.bridge.matrix.fields import as_dict, as_list
 from corral.bridge.settings import BridgeSettings
@@ -100,7 +100,7 @@ class _Provisioner:
         user_id = self._user_id(localpart)
         exists = user.password_file.exists()
         password = read_secret(user.password_file, allow_empty=True) if exists else ""
-        is_new = await self._get_or_none(f"{CLIENT}/profile/{quote(user_id, safe='')}") is None
+        is_new = not await self._has_profile(user_id)
         if is_new and not password:
             raise ConfigError("the password file is missing or empty")
         if self.settings.declared_users is not None:
@@ -201,7 +201,7 @@ class _Provisioner:
     async def _accept(self, user_id: str, token: str, invitations: dict[str, str]) -> None:
         """Mark the rooms as direct first: a repeated run finds only open invitations."""
         path = f"{CLIENT}/user/{quote(user_id, safe='')}/account_data/m.direct"
-        direct = as_dict(await self._get_or_none(path, token))
+        direct = as_dict(await read_optional(self._request(Method.GET, path, token=token)))
         for room_id, ghost in invitations.items():
             direct[ghost] = list(dict.fromkeys([*as_list(direct.get(ghost)), room_id]))
         await self._request(Method.PUT, path, direct, token=token)
@@ -215,13 +215,14 @@ class _Provisioner:
     def _ghost_id(self, agent: str) -> str:
         return self._user_id(self.settings.localpart(agent))
 
-    async def _get_or_none(self, path: str, token: str = "") -> dict[str, Any] | None:
+    async def _has_profile(self, user_id: str) -> bool:
         try:
-            return await self._request(Method.GET, path, token=token)
+            await self._request(Method.GET, f"{CLIENT}/profile/{quote(user_id, safe='')}")
         except HomeserverError as error:
-            if error.http_status != 404:
+            if error.http_status != 404:  # Synapse's 404 here can have the code M_UNKNOWN
                 raise
-            return None
+            return False
+        return True
 
     async def _request(
         self,
