@@ -29,7 +29,6 @@ from corral.cowboy.runner.protocol import (
 )
 from corral.cowboy.runner.starter import RefusedError, Run, Started, Starter, source_of
 from corral.cowboy.runner.supervision.store import RecordPhase, RecordStore, RunRecord
-from corral.cowboy.runner.voice_run import VoiceRun
 
 PREPARE_RECEIVED = register("runner.prepare.received", "a prepare arrived, nothing was forked")
 PREPARED_RECORDED = register("runner.prepared.recorded", "the child waits, its record is written")
@@ -192,10 +191,7 @@ class RunTable:
         elif entry.finished:
             self._send_result(turn, entry)
         elif entry.run.phase is RunPhase.PREPARED and not entry.run.ending:
-            if isinstance(entry.run, VoiceRun):
-                entry.run.transcribe(lambda: self._release_barrier(entry))
-            else:
-                self._release_barrier(entry)
+            entry.run.prepare_input(lambda: self._release_barrier(entry))
 
     def _release_barrier(self, entry: _Entry) -> None:
         went = entry.record.at(RecordPhase.WENT)

@@ -28,6 +28,10 @@ class BaseRun:
         own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
         return self._cause is Cause.STOP and not own_end
 
+    def prepare_input(self, on_ready: Callable[[], None]) -> None:
+        """Do the work that precedes `go`. `on_ready` is called if the run should then go."""
+        on_ready()
+
     def _finish(self, result: RunResult | None) -> None:
         self.result, self.phase = result, RunPhase.FINISHED
         self._on_over()

@@ -29,7 +29,7 @@ TRANSCRIBED = register(
 
 
 class VoiceRun(BaseRun):
-    """Wraps the agent's run. Call `attach`, then `transcribe`, and `go` once that has finished.
+    """Wraps the agent's run. Call `attach`, then `prepare_input`, and `go` once that has finished.
 
     Without a transcriber, it only tells the sender so.
     """
@@ -53,7 +53,7 @@ class VoiceRun(BaseRun):
     def ending(self) -> bool:
         return self._run.ending
 
-    def transcribe(self, on_ready: Callable[[], None]) -> None:
+    def prepare_input(self, on_ready: Callable[[], None]) -> None:
         """Start transcribing. `on_ready` is called if the agent should then get the message."""
         self.phase = RunPhase.RUNNING
         if self._transcriber is None:
