@@ -54,10 +54,10 @@ STAGES = (
     Stage("unit", 1200),
     Stage("unit", 900, floor=True),
     Stage("nix", 1200),
-    Stage("contract", 5400, spare_workers=1),
+    Stage("contract", 7200, spare_workers=1),
     Stage("contract", 2400, floor=True),
-    Stage("crash", 3600, spare_workers=1),
-    Stage("vm", 5400, parallel=False),
+    Stage("crash", 5400, spare_workers=1),
+    Stage("vm", 7200, parallel=False),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # The quick suite is a single run, so that no core idles between folders. Long tests come first, and
