@@ -48,6 +48,7 @@ def install(argv: Sequence[str]) -> int:
     _systemctl("show-environment")
     passwords = account_up.ask_passwords(configuration.description, given.dir)
     if installed:
+        print("service: restarting it, which interrupts running turns", file=sys.stderr, flush=True)
         _systemctl("stop", UNIT)
     with lifecycle.locked(given.dir):
         account_up.store_passwords(passwords)
