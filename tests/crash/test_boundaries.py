@@ -19,13 +19,7 @@ def test_kill(trial: Trial, trials: Trials) -> None:
 
 def test_every_crash_point_is_exercised() -> None:
     exercised = {point for boundary in boundaries.BOUNDARIES for point in boundary.points}
-    assert exercised | {
-        *boundaries.LIVE_SESSION,
-        *boundaries.ACP,
-        *boundaries.PROJECTS,
-        *boundaries.LATE,
-        *boundaries.VOICE,
-    } == set(known_points())
+    assert exercised | boundaries.ELSEWHERE == set(known_points())
 
 
 def test_every_point_is_killed_in_the_quick_suite() -> None:

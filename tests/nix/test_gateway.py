@@ -169,6 +169,7 @@ def test_every_setting_of_the_program_has_an_option() -> None:
         "password_file",
         "turn_timeout_s",
         "schedule_tool",
+        "shared_files",
     } == set(AgentEntry.model_fields)
 
 

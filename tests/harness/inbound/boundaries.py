@@ -112,6 +112,7 @@ LATE = (
     "cowboy.late.committed",
     "cowboy.post.received",
 )
+ELSEWHERE = frozenset((*LIVE_SESSION, *ACP, *PROJECTS, *VOICE, *LATE))
 
 
 def owner(point: str) -> str:

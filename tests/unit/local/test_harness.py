@@ -73,6 +73,5 @@ def test_boundary_trials_arm_known_points() -> None:
         for process, starts in trial.arms.items()
         for (text,) in starts.values()
     }
-    elsewhere = {*boundaries.LIVE_SESSION, *boundaries.ACP, *boundaries.LATE}
-    assert {point for point, _ in armed} == set(POINTS) - elsewhere
+    assert {point for point, _ in armed} == set(POINTS) - boundaries.ELSEWHERE
     assert all(boundaries.owner(point) == process for point, process in armed)
