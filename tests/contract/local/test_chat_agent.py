@@ -230,7 +230,8 @@ def test_a_real_model_replies_once_although_the_services_are_killed(reachable):
 async def test_a_real_model_with_a_small_context_gives_no_unmarked_cut_and_no_blank_reply():
     countries = ["France", "Italy", "Spain", "Japan", "Egypt", "Peru", "Kenya", "Chile"]
     questions = [f"What is the {fact} of {country}?" for fact in FACTS for country in countries]
-    questions[20] = "Write a very long story about a dragon."
+    # First, because with a history the story is generated again each time the history is halved.
+    story = "Write a very long story about a dragon."
     answers, refusals = [], []
 
     def relay(body):
@@ -252,7 +253,7 @@ async def test_a_real_model_with_a_small_context_gives_no_unmarked_cut_and_no_bl
         async with house_with({"kind": "exec", "command": command}) as house:
             await house.start()
             conversation, marked, recovered = Chat(house), 0, 0
-            for question in questions:
+            for question in [story, *questions]:
                 answers.clear()
                 reply = await conversation.say(question)
                 text, mark, _ = reply.content.decode().partition(chat.CUT_NOTE)

@@ -241,7 +241,7 @@ class Machines(RuleBasedStateMachine):
             case "task_known":
                 return ("task", "context")
             case "ask":
-                return ("task", "context", "question?", HOUR)
+                return ("task", "context", "question?", HOUR, False, [])
             case "question":
                 return (f"{job.job_id[:8]}q{job.generation}", mark, "question?", "txn")
             case "result":
