@@ -93,6 +93,18 @@ async def test_a_repeated_run_adds_missing_chats(bridge, tmp_path, password):
         assert counts == ((usable, 0) if password == PASSWORD else (0, usable))
 
 
+async def test_a_proxys_404_does_not_replace_the_users_list_of_chats(bridge, tmp_path):
+    name = f"bob-{secrets.token_hex(3)}"
+    await create_users(bridge, tmp_path, {name: PASSWORD}, allowed_rooms=["!ops:test"])
+    bridge.failing["/account_data/m.direct"] = (404, "M_UNRECOGNIZED")
+    before = len(bridge.requests)
+    status, _ = await create_users(bridge, tmp_path, {name: PASSWORD}, "--timeout=0")
+    bridge.failing.clear()
+    assert status != 0
+    only_the_read = [path for path in bridge.requests[before:] if path.endswith("/m.direct")]
+    assert len(only_the_read) == 1
+
+
 async def write_to_echo(bridge, name, text):
     """Return everything in the user's chat with Echo, once the bridge has handled the text."""
     async with Person(bridge.url, name) as person:
