@@ -36,7 +36,10 @@ class Phone(EncryptingPerson):
         if self.devices.get(ghost) != (devices := set(keys["device_keys"][ghost])):
             self.devices[ghost] = devices
             self._outbound.pop(room_id, None)
-        await self.say(room_id, text, txn=secrets.token_hex(8))
+        txn = secrets.token_hex(8)  # makes the retry after a rate limit idempotent
+        await wait.until_async(
+            lambda: unless_down(self.say(room_id, text, txn=txn)), TIMEOUT_S, f"{text} to be sent"
+        )
         return ghost, room_id
 
     async def ask(self, agent, text):
