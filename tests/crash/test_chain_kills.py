@@ -8,7 +8,7 @@ Separate crash tests cover each process with every victim and policy.
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 import pytest_asyncio
@@ -82,6 +82,8 @@ def owner(point: str) -> str:
 
 
 GONE = "runner.go.written"  # its death there leaves a run of which nobody knows the outcome
+# The agent replies after the kill. A quick reply would come in the response to `SendMessage`.
+SLOW = replace(GATE, opens_gate=False)
 KILLS = (
     Kill(bridge.INTAKE, QUEUED),
     Kill(bridge.CLAIMING, QUEUED),
@@ -89,8 +91,8 @@ KILLS = (
     Kill(bridge.PREPARED, Position("message", "its outcome is unknown")),
     Kill(bridge.CALLED, TAKEN),
     Kill(bridge.NOT_SENT, Position("message", NOT_RUN), down=GATEWAY),
-    Kill(bridge.TASK, TAKEN),
-    Kill(bridge.POLLED, TAKEN),
+    Kill(bridge.TASK, TAKEN, SLOW),
+    Kill(bridge.POLLED, TAKEN, SLOW),
     Kill(bridge.RESULT, DECIDED),
     Kill(bridge.REPLY_SENT, DECIDED),
     Kill(bridge.REPLY, SHOWN),
@@ -203,6 +205,8 @@ async def killed(chain: ChainStack, kill: Kill) -> None:
         async with postgres.intake_first(chain.ledger, kill.point):
             talk = await stack.enter_async_context(converse(chain, kill.case))
             await die(chain, kill, talk.asked)
+        if kill.case is SLOW:
+            await chain.open_gate()
         await at_rest(talk, kill)
         told = await chain.trace(talk.asked)
         await check_trace(talk, kill.stands, told, began)

@@ -182,7 +182,7 @@ async def test_the_doctor_reports_a_nearly_full_and_a_full_disk(one_backend: Bac
         async with full_disk(house):
             waiting = await house.send("a2a", "x" * 12_000, channel="c")
             found = await until_found(house, "poll a2a", "storage_full", there)
-            assert found["disk"]["text"].endswith("/scout: 0 MiB free")
+            assert found["disk"]["text"].endswith("/scout is nearly full: 0 of 16 MiB are free")
         await house.until_answered("a2a", [waiting], timeout_s=60)
         await house.until_state("a2a", "running")
         found = await until_found(house, "disk", "MiB free", there)

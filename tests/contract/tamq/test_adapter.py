@@ -191,6 +191,7 @@ def test_the_adapter_imports_nothing_of_the_server() -> None:
         "corral.core",
         "corral.core.errors",
         "corral.core.files",
+        "corral.core.system",
         "corral.core.system.sandbox",
         "corral.renamed",
         "corral.tamq",

@@ -27,6 +27,7 @@ class Case:
     reply: str = ""  # to the agent's question
     cancels: bool = False
     entries: int = 1
+    opens_gate: bool = True  # False if the test opens it
 
     def answered(self, told: Sequence[Reply]) -> bool:
         """Whether the room has the agent's reply, rather than a notice or nothing."""
@@ -39,7 +40,7 @@ class Case:
     @property
     def waits(self) -> bool:
         """Whether the agent waits at the gate, which opens once the room has a placeholder."""
-        return self.says.startswith("gate ")
+        return self.opens_gate and self.says.startswith("gate ")
 
 
 PLAIN: Final = Case("hello", ("HELLO",))

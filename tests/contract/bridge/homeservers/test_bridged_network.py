@@ -130,10 +130,12 @@ async def test_in_a_group_only_the_question_needs_a_mention(network):
         )
     for text in ("only for Alice", "@echo ask Deploy?"):
         await network.write("friend3", text)
-    await network.receives("friend3", 2)
+    await network.receives("friend3", 3)
     await network.write("friend3", "yes")
-    received = await network.receives("friend3", 3)
-    assert received == ["hello", f"Deploy?\n\n{HOW_TO_ANSWER}", "You said: yes"]
+    greeting, notice, *rest = await network.receives("friend3", 4)
+    assert greeting == "hello"
+    assert notice.startswith("This is no longer a direct chat")
+    assert rest == [f"Deploy?\n\n{HOW_TO_ANSWER}", "You said: yes"]
 
 
 async def test_an_answer_arrives_once_across_a_kill(network):

@@ -13,7 +13,7 @@ from corral.core import crashpoints
 from corral.cowboy.runner.main import RunnerOptions
 from corral.cowboy.runner.protocol import Event, Finished, Forget, Go, Prepared, RunPhase, RunState
 from corral.local.servers.wait import until
-from tests.harness.inbound.boundaries import ACP, LATE, LIVE_SESSION, PROJECTS
+from tests.harness.inbound.boundaries import ACP, LATE, LIVE_SESSION, PROJECTS, VOICE
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.world import (
     ROOT,
@@ -167,7 +167,7 @@ RECOVERY = ("runner.recover.before", "runner.recover.killed")
 def test_every_crash_point_of_the_runner_is_exercised_here() -> None:
     registered = {name for name in crashpoints.registered() if name.startswith("runner.")}
     wakes = {point for point in (*LIVE_SESSION, *LATE) if point.startswith("runner.")}
-    assert registered == {*AFTER, *RECOVERY, *wakes, *ACP, *PROJECTS}
+    assert registered == {*AFTER, *RECOVERY, *wakes, *ACP, *PROJECTS, *VOICE}
 
 
 @pytest.mark.parametrize("point", AFTER)
