@@ -19,20 +19,41 @@ _CLOCK_REALTIME_COARSE = 5  # the clock of file timestamps; it lags by a few mil
 
 
 class Activity:
-    """The conversations of one runner that are working now."""
+    """The conversations of one runner that are working now.
+
+    All changes within one tick of the file clock get the same version. So a tick in which two
+    conversations worked in one directory belongs to neither, even if they took turns.
+    """
 
     def __init__(self) -> None:
         self._working: set[Provenance] = set()
+        self._stopped_ns: dict[Provenance, int] = {}  # those that stopped within this tick
 
-    def set_working(self, conversation: "Provenance", *, working: bool) -> None:
-        if working:
-            self._working.add(conversation)
-        else:
-            self._working.discard(conversation)
-            conversation.set_alone(alone=False)
+    def start(self, conversation: "Provenance") -> None:
+        tick_ns = self._advance_tick()
+        for other in (*self._working, *self._stopped_ns):
+            if other.is_neighbour(conversation):
+                other.end_periods(tick_ns - 1)
+        self._working.add(conversation)
+        self._begin_periods(tick_ns)
+
+    def stop(self, conversation: "Provenance") -> None:
+        tick_ns = self._advance_tick()
+        self._working.discard(conversation)
+        self._stopped_ns[conversation] = now_ns = time.time_ns()
+        conversation.end_periods(now_ns)
+        self._begin_periods(tick_ns)
+
+    def _advance_tick(self) -> int:
+        tick_ns = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)
+        self._stopped_ns = {one: ns for one, ns in self._stopped_ns.items() if ns >= tick_ns}
+        return tick_ns
+
+    def _begin_periods(self, tick_ns: int) -> None:
         for one in self._working:
-            others = self._working - {one}
-            one.set_alone(alone=not any(map(one.shares_directory, others)))
+            if not any(map(one.is_neighbour, self._working)):
+                stops = [ns for other, ns in self._stopped_ns.items() if one.is_neighbour(other)]
+                one.begin_period(max(stops) + 1 if stops else tick_ns)
 
 
 class Provenance:
@@ -58,23 +79,32 @@ class Provenance:
         if working == self._working:
             return
         self._working = working
-        self._activity.set_working(self, working=working)
-        if not working:
+        if working:
+            self._activity.start(self)
+        else:
+            self._activity.stop(self)
+
+    def begin_period(self, start_ns: int) -> None:
+        """Own every change from this time on, unless a period is open already."""
+        if self._alone_since_ns is None:
+            self._alone_since_ns = start_ns
+
+    def end_periods(self, end_ns: int) -> None:
+        """Own no change after this time. An idle conversation stores its record."""
+        if self._alone_since_ns is not None:
+            self._periods.append([self._alone_since_ns, end_ns])
+            self._alone_since_ns = None
+        for period in self._periods:
+            period[1] = min(period[1], end_ns)
+        if not self._working:
             record = {"versions": self._versions, "periods": list(self._periods)}
             with contextlib.suppress(OSError):  # a full disk must not cost the reply
                 self._channel.write_record(RECORD, record, flush=False)
 
-    def set_alone(self, *, alone: bool) -> None:
-        now_ns = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)
-        if alone and self._alone_since_ns is None:
-            self._alone_since_ns = now_ns
-        elif not alone and self._alone_since_ns is not None:
-            # If another conversation starts, its first change may carry this very timestamp.
-            end_ns = now_ns - 1 if self._working else time.time_ns()
-            self._periods.append([self._alone_since_ns, end_ns])
-            self._alone_since_ns = None
-
-    def shares_directory(self, other: "Provenance") -> bool:
+    def is_neighbour(self, other: "Provenance") -> bool:
+        """Whether that is another conversation, and may change the same files."""
+        if other is self:
+            return False
         if self._private or other._private:
             return self._root == other._root
         return self._root.is_relative_to(other._root) or other._root.is_relative_to(self._root)
