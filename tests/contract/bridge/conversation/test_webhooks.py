@@ -201,6 +201,8 @@ async def test_a_large_outage_reaches_the_agent_as_a_file(
 
 async def test_a_direct_chat_gets_deliveries_from_a_homeserver_outage(bridge, alice, direct):
     async with hooked(bridge, alice.user_id, events=["wanted"]) as url:
+        # The first search for the chat reads the agent's rooms, which other tests have multiplied.
+        await bridge.until("SELECT true FROM bridge_webhooks WHERE room_id = $1", direct)
         assert await post(bridge, url, b'{"type": "other"}', "skipped-id") == "skipped"
         bridge.failing["/_matrix/"] = 502, "M_UNKNOWN"
         async with bridge.bridge_down():
