@@ -15,6 +15,14 @@ from corral.core.errors import CorralError
 
 ROWS_DEFAULT: Final = 24
 COLUMNS_DEFAULT: Final = 80
+# An ignored signal is inherited. Python ignores the first two; `nohup` and `&` ignore the others.
+_RESET_SIGNALS: Final = (
+    signal.SIGPIPE,
+    signal.SIGXFSZ,
+    signal.SIGHUP,
+    signal.SIGINT,
+    signal.SIGQUIT,
+)
 
 
 class NotStartedError(CorralError):
@@ -99,7 +107,7 @@ def _exec_child(command: Sequence[str], slave: int, report: int) -> NoReturn:
     """Execute the command in the child. Never returns."""
     try:
         os.login_tty(slave)
-        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # ignored by Python, and inherited
+        for number in _RESET_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         os.execvp(command[0], list(command))

@@ -295,7 +295,11 @@ def test_type_ahead_is_kept(start: Start) -> None:
 
 def test_control_c_is_a_key(start: Start) -> None:
     script = "trap 'echo caught; exit 5' INT; echo trapped; while :; do read x; done"
-    hosted = start("plain", "sh", "-c", script)
+    usual = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as in a script's background job
+    try:
+        hosted = start("plain", "sh", "-c", script)
+    finally:
+        signal.signal(signal.SIGINT, usual)
     hosted.see("trapped")
     hosted.type("key\r")
     hosted.see("key")
