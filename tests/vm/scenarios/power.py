@@ -9,6 +9,8 @@ import random
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 UNITS = ("redis-cowboy", "cowboy-runner-scout", "cowboy-scout")
 RECORD = "/var/lib/corral-vm/record"
+DATA = "/var/lib/redis-cowboy"
+ZEROS = 4096
 MESSAGES = 40
 FAILURES = 2
 
@@ -40,9 +42,12 @@ for number in range(FAILURES):
 
 with subtest("Redis starts although its append-only file ends in zeros"):
     machine.succeed("systemctl stop redis-cowboy")
-    machine.succeed("truncate -s +4096 /var/lib/redis-cowboy/appendonlydir/*.incr.aof")
+    name = machine.succeed(f"cd {DATA}/appendonlydir; ls *.incr.aof").split()[-1]
+    size = int(machine.succeed(f"stat -c %s {DATA}/appendonlydir/{name}"))
+    machine.succeed(f"truncate -s +{ZEROS} {DATA}/appendonlydir/{name}")
     machine.succeed("systemctl start " + " ".join(UNITS))
-    machine.succeed("test -s /var/lib/redis-cowboy/*.incr.aof.damaged-*")
+    # The power failures above may have left copies of their own.
+    assert int(machine.succeed(f"stat -c %s {DATA}/{name}.damaged-{size}")) == size + ZEROS
 
 with subtest("everything that was sent before is answered, and new messages are"):
     machine.succeed("corral-vm client --seed 1 --count 5 --seconds 0.5 --plain", timeout=700)
