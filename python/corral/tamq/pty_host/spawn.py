@@ -3,7 +3,6 @@
 import errno
 import fcntl
 import os
-import signal
 import struct
 import sys
 import termios
@@ -12,17 +11,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 
 from corral.core.errors import CorralError
+from corral.core.system.signals import reset_signals
 
 ROWS_DEFAULT: Final = 24
 COLUMNS_DEFAULT: Final = 80
-# An ignored signal is inherited. Python ignores the first two; `nohup` and `&` ignore the others.
-_RESET_SIGNALS: Final = (
-    signal.SIGPIPE,
-    signal.SIGXFSZ,
-    signal.SIGHUP,
-    signal.SIGINT,
-    signal.SIGQUIT,
-)
 
 
 class NotStartedError(CorralError):
@@ -107,9 +99,7 @@ def _exec_child(command: Sequence[str], slave: int, report: int) -> NoReturn:
     """Execute the command in the child. Never returns."""
     try:
         os.login_tty(slave)
-        for number in _RESET_SIGNALS:
-            signal.signal(number, signal.SIG_DFL)
-        signal.pthread_sigmask(signal.SIG_SETMASK, [])
+        reset_signals()
         os.execvp(command[0], list(command))
     except OSError as error:
         os.write(report, str(error.errno or errno.EIO).encode())

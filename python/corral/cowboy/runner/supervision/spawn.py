@@ -8,7 +8,6 @@ runner has one thread, which makes it safe to run Python after the fork.
 import contextlib
 import errno
 import fcntl
-import functools
 import os
 import resource
 import signal
@@ -18,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
-from corral.core.system import procfs
+from corral.core.system import procfs, signals
 from corral.cowboy.runner.supervision import cgroup as cgroups
 from corral.cowboy.runner.supervision import processes
 
@@ -86,7 +85,7 @@ def spawn(
         theirs = [stdin_r, stdout_w, stderr_w, barrier[0], failure[1]]
         place = None if cgroup is None else os.fsencode(cgroup)
         # The runner's signal handlers must not run in the child.
-        old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _signals_not_default())
+        old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals.list_changed_signals())
         try:
             pid = os.fork()
             if pid == 0:
@@ -163,7 +162,7 @@ def _exec_child(
     failure = theirs[-1]
     try:
         os.setsid()
-        _reset_signals()
+        signals.reset_signals()
         processes.die_with_parent()  # an optimisation: the next runner kills whatever survives
         failure = _keep_only(theirs)
         resource.setrlimit(
@@ -189,21 +188,6 @@ def _yield_to_oom_killer() -> None:
     """At a memory limit, have the kernel kill a run's process even if the runner is larger."""
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_bytes(b"500")
-
-
-@functools.cache
-def _signals_not_default() -> tuple[int, ...]:
-    """Return the signals that are handled or ignored. All handlers exist before the first run."""
-    default = {signal.SIG_DFL, None}
-    return tuple(n for n in signal.valid_signals() if signal.getsignal(n) not in default)
-
-
-def _reset_signals() -> None:
-    # Signals stay blocked until the handlers are reset. Ignored ones would survive the exec.
-    signal.set_wakeup_fd(-1)
-    for number in _signals_not_default():
-        signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
 
 
 def _keep_only(theirs: list[int]) -> int:
