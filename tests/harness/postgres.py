@@ -16,12 +16,13 @@ from corral.bridge.ledger.database import Target, connection, migrate
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.local.servers.postgres import PostgresServer, find_postgres
 
-TABLES = (
-    "bridge_links, bridge_room_notices, bridge_usage, bridge_notice_windows, "
-    "bridge_webhooks, bridge_webhook_deliveries, bridge_schedules, bridge_schedule_skips, "
-    "bridge_delegation_controls, bridge_delegations, bridge_appservice_transactions, bridge_seen, "
-    "bridge_processed_events, bridge_contexts, bridge_workers, bridge_transaction_conflicts"
-)
+# Empty every table of the ledger, except those that the migrations fill.
+TRUNCATE = """DO $$ BEGIN EXECUTE (
+    SELECT format('TRUNCATE %s RESTART IDENTITY', string_agg(quote_ident(tablename), ', '))
+      FROM pg_tables
+     WHERE schemaname = current_schema() AND starts_with(tablename, 'bridge_')
+       AND tablename NOT IN ('bridge_migrations', 'bridge_intake', 'bridge_access')
+); END $$"""
 FAST = {"fsync": "off", "full_page_writes": "off"}
 MAJORS = (15, 18)
 
@@ -76,4 +77,4 @@ async def empty(target: Target) -> None:
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
             " WHERE datname = current_database() AND pid <> pg_backend_pid()"
         )
-        await made.execute(f"TRUNCATE {TABLES} RESTART IDENTITY CASCADE")
+        await made.execute(TRUNCATE)

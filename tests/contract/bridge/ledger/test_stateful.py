@@ -78,7 +78,7 @@ class Machines(RuleBasedStateMachine):
 
     @initialize()
     def begin(self) -> None:
-        self.loop.run_until_complete(self.ledger.execute(f"TRUNCATE {postgres.TABLES} CASCADE"))
+        self.loop.run_until_complete(self.ledger.execute(postgres.TRUNCATE))
         self.jobs: list[Model] = []
         self.count = 0
 
