@@ -17,7 +17,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 PR_SET_CHILD_SUBREAPER = 36
-TERMINATE_GRACE_S = 10.0
+# Each signal with the time that it gets. After SIGINT, pytest still prints the failures so far.
+STOP_SIGNALS = ((signal.SIGINT, 30.0), (signal.SIGTERM, 10.0), (signal.SIGKILL, 60.0))
 LEFTOVER_GRACE_S = 5.0
 WAKE_MAX_S = 0.5
 
@@ -74,7 +75,7 @@ class Bounded:
                 self._statuses[found[0]] = os.waitstatus_to_exitcode(found[1])
 
     def _end_group(self, pid: int, wake: socket.socket) -> None:
-        for number, grace_s in ((signal.SIGTERM, TERMINATE_GRACE_S), (signal.SIGKILL, 60.0)):
+        for number, grace_s in STOP_SIGNALS:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(pid, number)
             if self._ended(pid, time.monotonic() + grace_s, wake):

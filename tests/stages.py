@@ -171,7 +171,7 @@ def count_outcomes(report: Path, result: Result) -> None:
             result.failed += 1
         elif "skipped" in tags:
             result.skipped += 1
-        else:
+        elif case.get("name"):  # an interrupted test has none
             result.passed += 1
 
 
@@ -212,7 +212,9 @@ def main(arguments: list[str]) -> int:
         print(f"corral: {error}", file=sys.stderr)
         return os.EX_USAGE if isinstance(error, UsageError) else os.EX_UNAVAILABLE
     # Treat SIGTERM (from an outer timeout) like Ctrl-C, which stops the stage and its processes.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # A background job inherits an ignored SIGINT, which pytest would inherit in turn.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
     seed = seeds.choose(fresh=not selection.quick)
     print(f"{seeds.VARIABLE}={seed} (set it to repeat this run)", flush=True)
     results = []

@@ -58,6 +58,26 @@ def test_teardown(bad_end): pass
 def test_crash(): os._exit(0)
 """
 SERVER = "def test_x(): subprocess.Popen(['sleep', '600'], start_new_session=True)"
+INTERRUPTED = """
+def test_fail(): assert 6 == 7
+def test_long(): subprocess.run(f"kill {os.environ['RUNNER']}; sleep 600", shell=True)
+"""
+
+
+def run_stage(tmp_path, tests, timeout_s, *options):
+    folder = tmp_path / "tests" / "lint"
+    folder.mkdir(parents=True)
+    (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = -p no:valkey\n")
+    (folder / "test_sample.py").write_text(f"import os, subprocess, pytest\n{tests}\n")
+    program = (
+        "import os, sys; from tests import stages as s; os.environ['RUNNER'] = str(os.getpid());"
+        f"s.STAGES = (s.Stage('lint', {timeout_s}),); sys.exit(s.main(sys.argv[1:]))"
+    )
+    env = {"PYTHONPATH": f"{ROOT / 'python'}:{ROOT}", "CI": "true", "TMPDIR": str(tmp_path)}
+    return subprocess.run(
+        [sys.executable, "-P", "-c", program, "lint", *options],
+        cwd=tmp_path, env=os.environ | env, capture_output=True, text=True,
+    )  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -73,18 +93,13 @@ SERVER = "def test_x(): subprocess.Popen(['sleep', '600'], start_new_session=Tru
 )
 @pytest.mark.full
 def test_a_bad_stage_fails(tmp_path, tests, timeout_s, printed):
-    folder = tmp_path / "tests" / "lint"
-    folder.mkdir(parents=True)
-    (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = -p no:valkey\n")
-    (folder / "test_sample.py").write_text(f"import os, subprocess, pytest\n{tests}\n")
-    program = (
-        "import sys; from tests import stages as s;"
-        f"s.STAGES = (s.Stage('lint', {timeout_s}),); sys.exit(s.main(['lint']))"
-    )
-    env = {"PYTHONPATH": f"{ROOT / 'python'}:{ROOT}", "CI": "true", "TMPDIR": str(tmp_path)}
-    done = subprocess.run(
-        [sys.executable, "-P", "-c", program],
-        cwd=tmp_path, env=os.environ | env, capture_output=True, text=True,
-    )  # fmt: skip
+    done = run_stage(tmp_path, tests, timeout_s)
     assert re.search(printed, done.stdout), done.stdout + done.stderr
     assert done.returncode == 1
+
+
+@pytest.mark.full
+def test_an_interrupted_stage_shows_its_failures(tmp_path):
+    done = run_stage(tmp_path, INTERRUPTED, 200, "--one-by-one")
+    assert re.search(r"E +assert 6 == 7", done.stdout), done.stdout + done.stderr
+    assert done.stdout.endswith("\n0 passed, 2 failed, 0 skipped\n")  # the interrupt is one
