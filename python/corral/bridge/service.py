@@ -50,7 +50,7 @@ from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.matrix.room_names import RoomNames
-from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
+from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.settings import AgentSettings, BridgeSettings
@@ -554,6 +554,7 @@ class Bridge:
             await asyncio.sleep(backoff.next_s())
 
     async def _prepare_ghost(self, rooms: MatrixRooms, ghost: str) -> bool:
+        """Return False if it should be retried."""
         problem = await rooms.prepare(ghost)
         self._rejected_ghosts.discard(ghost)
         if problem:
@@ -561,8 +562,10 @@ class Bridge:
                 self._rejected_ghosts.add(ghost)
             _log.warning("ghost not ready", ghost=ghost, code=_error_code(problem))
             return False
-        if ghost in rooms.options.accounts and (problem := await rooms.update_name(ghost)):
+        if problem := await rooms.update_name(ghost):
             _log.warning("could not set the display name", ghost=ghost, code=_error_code(problem))
+            if isinstance(problem, Unreachable | Limited):
+                return False
         if problem := await rooms.set_avatar(ghost):
             _log.warning("could not set the avatar", ghost=ghost, code=_error_code(problem))
         return True

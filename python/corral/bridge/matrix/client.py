@@ -550,7 +550,10 @@ class MatrixRooms:
                 if ghost not in self._prepared:
                     await self._register(self.options.ghosts[ghost])
                     await self._create_device(ghost)
-                    await self._set_name(ghost)
+                    # The name comes before the first join, but no message depends on it.
+                    # `update_name` reports a failure.
+                    with contextlib.suppress(*CLIENT_ERRORS):
+                        await self._set_name(ghost, self._client(ghost))
             except CLIENT_ERRORS as error:
                 return map_error(error)
             self._prepared.add(ghost)
@@ -580,11 +583,8 @@ class MatrixRooms:
             return Forbidden("avatar_unreadable")
 
     async def update_name(self, ghost: str) -> Problem | None:
-        """Apply an account's configured display name. An unchanged one costs no event."""
-        name = self.options.names.get(ghost)
-        return (
-            await self._call(ghost, lambda client: client.set_displayname(name)) if name else None
-        )
+        """Apply the configured display name."""
+        return await self._call(ghost, lambda client: self._set_name(ghost, client))
 
     async def _register(self, localpart: str) -> None:
         account = {"type": _LOGIN_TYPE, "username": localpart, "inhibit_login": True}
@@ -619,14 +619,19 @@ class MatrixRooms:
         response = await self._make_api().request(Method.POST, Path.v3.login, login)
         return _as_str(as_dict(response).get("access_token"))
 
-    async def _set_name(self, ghost: str) -> None:
+    async def _set_name(self, ghost: str, client: ClientAPI) -> None:
+        """An unchanged name is not written: the homeserver would update every room of the ghost."""
+        name = self.options.names.get(ghost, "").strip()
+        if not name:
+            return
         try:
-            if name := self.options.names.get(ghost):
-                await self._client(ghost).set_displayname(name, check_current=False)
+            profile = as_dict(await client.api.request(Method.GET, Path.v3.profile[client.mxid]))
         except HomeserverError as error:
-            if error.errcode != "M_FORBIDDEN":
+            if error.http_status not in {403, 404}:
                 raise
-            _log.warning("the homeserver does not allow display name changes", ghost=ghost)
+            profile = {}
+        if profile.get("displayname") != name:
+            await client.set_displayname(name, check_current=False)
 
     # ------------------------------------------------------------ requests
 

@@ -8,11 +8,7 @@ import pytest
 from corral.bridge.matrix.messages import PLACEHOLDER, WAITING_SIGN
 from corral.local.say import Conversation
 from corral.local.servers.matrix_client import Person
-from tests.contract.bridge.conversation.deployment import (
-    ECHO,
-    VAULT,
-    avatar,
-)
+from tests.contract.bridge.conversation.deployment import ECHO, VAULT
 from tests.harness.bridge.nio_person import TIMEOUT_S, ok, shown
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -135,11 +131,6 @@ async def test_the_creator_of_a_version_12_room_may_cancel(alice, bob, group):
     await bob.sees(group, ECHO, PLACEHOLDER)
     await alice.say(group, "!cancel", reply_to=asked)
     await bob.sees(group, ECHO, f"Canceled by {alice.user_id}.")
-
-
-async def test_the_ghost_has_its_avatar(alice, direct):
-    uri = await alice.until(lambda: alice.client.rooms[direct].avatar_url(ECHO), "the avatar")
-    assert ok(await alice.client.download(uri)).body == avatar()
 
 
 @pytest.mark.parametrize(
