@@ -26,6 +26,7 @@ ECHO, SCRIBE, VAULT, DIGEST = map(ghost_of, ("echo", "scribe", "vault", "digest"
 ATTACHMENT_MAX_BYTES = 1_000
 APPROVAL = "approval"  # a state in a script: a question that is marked as the gateway marks one
 RATES = ("sender_rate_per_min", "sender_burst", "room_rate_per_min", "room_burst")
+SYNAPSE = {"bcrypt_rounds": 4}  # every test registers new users
 
 
 def avatar():
@@ -88,7 +89,8 @@ class Deployment:
             **changes,
         }
         agents = {name: {"url": agent_url, **fields} for name, fields in agents.items()}
-        self.stack = self.build_stack(Options(folder / "s", settings=settings, agents=agents))
+        options = Options(folder / "s", settings=settings, agents=agents, synapse_settings=SYNAPSE)
+        self.stack = self.build_stack(options)
         self.url = self.stack.homeserver.url
         self.killed = Killed(self.stack)
 
