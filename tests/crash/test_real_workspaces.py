@@ -196,7 +196,8 @@ async def test_two_conversations_change_one_file_in_their_own_clones(lab, start,
     async def change(word):
         chat = Chat(house, group=True)
         prompt = f"!project shop WORD-{word} RUN{{{{echo {word} > report.md}}}} ESCALATE"
-        await approve_all(chat, await chat.say(prompt))
+        reply = await approve_all(chat, await chat.say(prompt))
+        assert reply.outcome == "completed", reply.content
         return chat
 
     chats = await asyncio.gather(change("first"), change("second"))
