@@ -210,6 +210,14 @@ async def test_two_conversations_change_one_file_in_their_own_clones(lab, start,
     assert git(source, "status", "--porcelain") == ""
 
 
+async def test_simultaneous_conversations_share_a_new_opencode_database(lab, start):
+    data = lab.root / "new-opencode-data"
+    house, _ = await start("opencode", variables={"XDG_DATA_HOME": str(data)})
+    replies = await asyncio.gather(*(Chat(house, group=True).say("hello") for _ in range(4)))
+    assert [reply.content for reply in replies] == [b"remembered: nothing"] * 4
+    assert (data / "opencode/opencode.db").exists()
+
+
 async def test_another_member_cannot_approve_a_way_out_of_plan_mode(start):
     house, _ = await start("claude")
     chat = Chat(house, place="room", group=True)

@@ -44,6 +44,7 @@ from corral.cowboy.runner.acp.projects import Order, parse_order
 from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool, split_context
 from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
+from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.directories import Channel, remove_tree
 from corral.cowboy.runner.outcome import End
@@ -104,7 +105,7 @@ class Conversation:
         self, agent: str, plan: AcpPlan, channel: Channel, launcher: Launcher,
         on_exit: Callable[["Conversation"], None], spool: Spool | None = None,
         on_activity: Callable[["Conversation"], None] = lambda _: None,
-        workplace: Workplace | None = None,
+        workplace: Workplace | None = None, starts: StartQueue | None = None,
     ) -> None:  # fmt: skip
         self.secrets = Secrets(plan.environment, mcp.list_secret_files(plan), plan.mcp_servers)
         self.transcript = Transcript(plan.output, self.secrets)
@@ -121,6 +122,7 @@ class Conversation:
         self._agent, self._plan, self._channel, self._launcher = agent, plan, channel, launcher
         self._on_exit, self._on_activity = on_exit, on_activity
         self.workplace = workplace or Workplace(plan, channel)
+        self._starts = starts or StartQueue()
         self._cwd = self.workplace.directory
         self._attachments = channel.directory / "corral-attachments"
         self._connection: Connection | None = None
@@ -303,8 +305,10 @@ class Conversation:
             chat = chats.decode(request.chat)
             if chat.place and not chat.group and self._channel.session_id() is None:
                 self._settings.locks.lift()  # in a direct chat, `!new` was the sender's own
-            await self._launch(request)
-            await self._open_session()
+            async with self._starts.take_turn():
+                await self._launch(request)
+                hello = await self._initialize_agent()
+            await self._open_session(hello)
         await self._settings.enforce_mode()
         if note := await self._settings.enforce_locks():
             self.transcript.note(note)
@@ -418,12 +422,14 @@ class Conversation:
         writer, reader = await self.process.start()
         self._connection = Connection(self._handle, writer, reader, observers=[self._observe])
 
-    async def _open_session(self) -> None:
+    async def _initialize_agent(self) -> dict[str, Any]:
         # Where the operator denies everything, nobody expects a question.
         offered: object = {} if self._plan.permissions == "deny" else {"elicitation": {"form": {}}}
-        hello = await self._call(
+        return await self._call(
             "initialize", protocolVersion=ACP_VERSION, clientCapabilities=offered
         )
+
+    async def _open_session(self, hello: dict[str, Any]) -> None:
         self._agent_name = str(as_object(hello.get("agentInfo")).get("name") or "")
         self._resets_cost = session.is_cost_reset(as_object(hello.get("agentInfo")))
         if hello.get("protocolVersion") != ACP_VERSION:

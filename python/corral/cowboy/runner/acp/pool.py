@@ -11,6 +11,7 @@ from corral.cowboy.runner.acp.checkouts import Checkouts
 from corral.cowboy.runner.acp.conversation import Conversation
 from corral.cowboy.runner.acp.projects import Projects, parse_order
 from corral.cowboy.runner.acp.provenance import Activity
+from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
@@ -45,6 +46,7 @@ class Pool:
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
         self._closing: set[Conversation] = set()
         self._cancelling: set[asyncio.Task[None]] = set()
+        self._starts = StartQueue()
         self._scope, self._activity = f"{agent}.{source}", activity or Activity()
         directory = channels / f"checkouts-{agent}" / source
         self._checkouts = Checkouts(plan, directory, launcher, self._is_busy, self._vacate)
@@ -92,7 +94,7 @@ class Pool:
         workplace = Workplace(self.plan, channel, location, self._projects, self._activity)
         created = Conversation(
             self.agent, self.plan, channel, self._launcher, self._on_exit, self.spool,
-            self._on_activity, workplace,
+            self._on_activity, workplace, self._starts,
         )  # fmt: skip
         self._open[request.session] = created
         return created
