@@ -35,7 +35,7 @@ class Stage:
     title: str
     timeout_s: int
     floor: bool = False  # with the oldest supported dependencies
-    parallel: bool = True
+    by_file: bool = False  # each file stays on one worker, which starts its servers once
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
     folders: tuple[str, ...] = ()  # in tests/; by default the one named by the title
 
@@ -48,21 +48,26 @@ class Stage:
         return [f"tests/{folder}" for folder in self.folders or (self.title,)]
 
 
-# `./corral --help` lists the folders too.
+# The longest stages come last. `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600),
     Stage("unit", 1200),
     Stage("unit", 900, floor=True),
     Stage("nix", 1200),
+    Stage("crash", 5400, spare_workers=1),
+    Stage("vm", 7200, by_file=True),
     Stage("contract", 7200, spare_workers=1),
     Stage("contract", 2400, floor=True),
-    Stage("crash", 5400, spare_workers=1),
-    Stage("vm", 7200, parallel=False),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
-# The quick suite is a single run, so that no core idles between folders. Long tests come first, and
-# each file stays on one worker, which starts that file's servers once.
-QUICK = Stage("quick", 1800, spare_workers=2, folders=("crash", "contract", "lint", "nix", "unit"))
+# The quick suite is a single run, so that no core idles between folders. Long tests come first.
+QUICK = Stage(
+    "quick",
+    1800,
+    by_file=True,
+    spare_workers=2,
+    folders=("crash", "contract", "lint", "nix", "unit"),
+)
 
 
 @dataclass
@@ -150,9 +155,9 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
     scratch = Path(tempfile.mkdtemp(prefix="ct"))  # a short name: the tests put sockets below it
     report = scratch / "junit.xml"
     argv = [python, "-P", "-m", "pytest", "-q", "--no-header", f"--basetemp={scratch / 't'}"]
-    if selection.parallel and stage.parallel:
+    if selection.parallel:
         argv += ["-n", str(suites.cores() + stage.spare_workers), "--no-loadscope-reorder"]
-        argv += ["--dist=loadfile" if stage is QUICK else "--dist=worksteal"]
+        argv += ["--dist=loadfile" if stage.by_file else "--dist=worksteal"]
     tests = selection.tests.get(stage.title) or stage.paths
     argv += [f"--junitxml={report}", *selection.options, *tests]
     ending = Bounded().run(argv, bound_s=stage.timeout_s, env=env)

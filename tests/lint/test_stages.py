@@ -18,7 +18,7 @@ CONTRACT = ["contract", "contract (floor)"]
     [
         ([], ["quick"], True),
         (["--quick", "crash", "unit"], ["unit", "crash"], True),
-        (["--full"], ["lint", "unit", "unit (floor)", "nix", *CONTRACT, "crash", "vm"], False),
+        (["--full"], ["lint", "unit", "unit (floor)", "nix", "crash", "vm", *CONTRACT], False),
         (["contract", "lint"], ["lint", *CONTRACT], False),
         (["unit (floor)"], ["unit (floor)"], False),
         (["unit", "-k", "a"], ["unit"], False),
@@ -33,7 +33,7 @@ def test_arguments_select_stages(arguments, names, quick):
 @pytest.mark.parametrize("target", ["moon", "tests", "tests/nowhere/test_x.py"])
 def test_an_unknown_stage_is_refused_with_the_list(target, capsys):
     assert stages.main([target]) == os.EX_USAGE
-    assert "the stages are: lint, unit, nix, contract, crash, vm" in capsys.readouterr().err
+    assert "the stages are: lint, unit, nix, crash, vm, contract" in capsys.readouterr().err
 
 
 def test_markers_override_the_lists_of_the_quick_suite():
