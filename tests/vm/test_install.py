@@ -8,6 +8,7 @@ import ensurepip
 import json
 import os
 import shlex
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,13 @@ env = ["KEY"]
 """
 # The image has no pam_systemd, which would set this.
 USER_MANAGER = "[Service]\nPAMName=\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\nTimeoutStartSec=0\n"
+
+
+def find_pip_wheel():
+    """Debian's Python keeps the wheel outside `ensurepip`."""
+    bundled = Path(ensurepip.__file__).with_name("_bundled")
+    folder = Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)
+    return max(folder.glob("pip-*.whl"))
 
 
 def describe_host(wheels):
@@ -120,7 +128,7 @@ def test_a_user_installs_reboots_loses_power_restores_and_uninstalls(tmp_path, s
     contained = "CORRAL_VM_ACCEL" not in os.environ  # emulation is ten times slower
     if contained and (why := container.missing()):
         pytest.skip(why)
-    (pip,) = Path(ensurepip.__file__).with_name("_bundled").glob("pip-*.whl")
+    pip = find_pip_wheel()
     wheel = build(".", tmp_path)
     scenario = Scenario(
         "install", NONE_YET, {"machine": describe_host([pip, wheel])}, contained=contained
