@@ -4,12 +4,9 @@ This is no scenario of `scenarios/`, because those also run on NixOS.
 """
 
 import base64
-import ensurepip
 import json
 import os
 import shlex
-import sysconfig
-from pathlib import Path
 
 import pytest
 
@@ -38,14 +35,7 @@ env = ["KEY"]
 USER_MANAGER = "[Service]\nPAMName=\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\nTimeoutStartSec=0\n"
 
 
-def find_pip_wheel():
-    """Debian's Python keeps the wheel outside `ensurepip`."""
-    bundled = Path(ensurepip.__file__).with_name("_bundled")
-    folder = Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)
-    return max(folder.glob("pip-*.whl"))
-
-
-def describe_host(wheels):
+def describe_host(wheel):
     host = sample_host()
     host.users["ada"] = User(  # noqa: S604 - a login shell
         uid=UID, group="ada", system=False, home=HOME, create_home=True, shell="/bin/sh",
@@ -53,9 +43,8 @@ def describe_host(wheels):
     )  # fmt: skip
     host.groups["ada"] = Group(gid=UID, members=[])
     host.dropins["user@.service.d/runtime.conf"] = USER_MANAGER
-    for wheel in wheels:
-        text = base64.b64encode(wheel.read_bytes()).decode()
-        host.files[f"/srv/{wheel.name}.base64"] = File(text=text, mode="0444")
+    text = base64.b64encode(wheel.read_bytes()).decode()
+    host.files[f"/srv/{wheel.name}.base64"] = File(text=text, mode="0444")
     return host
 
 
@@ -87,12 +76,11 @@ class Guest:
         assert self.run(f"{say} vault key") == f"{KEY}\n"
 
 
-def install_wheel(guest, pip, wheel):
+def install_wheel(guest, wheel):
     """The dependencies come from the image, because the guest has no network."""
-    for file in (pip, wheel):
-        guest.run(f"base64 -d /srv/{file.name}.base64 >{file.name}")
-    guest.run("python3 -m venv --without-pip venv")
-    guest.run(f"python {pip.name}/pip install --quiet --no-index --no-deps {wheel.name}")
+    guest.run(f"base64 -d /srv/{wheel.name}.base64 >{wheel.name}")
+    guest.run("python3 -m venv venv")
+    guest.run(f"pip install --quiet --no-index --no-deps {wheel.name}")
     guest.run(f"cd venv/lib/*/site-packages; echo /{PREFIX}/lib/*/site-packages >pinned.pth; sync")
     assert guest.run("python -c 'import corral; print(corral.__file__)'").startswith(HOME)
 
@@ -128,15 +116,12 @@ def test_a_user_installs_reboots_loses_power_restores_and_uninstalls(tmp_path, s
     contained = "CORRAL_VM_ACCEL" not in os.environ  # emulation is ten times slower
     if contained and (why := container.missing()):
         pytest.skip(why)
-    pip = find_pip_wheel()
     wheel = build(".", tmp_path)
-    scenario = Scenario(
-        "install", NONE_YET, {"machine": describe_host([pip, wheel])}, contained=contained
-    )
+    scenario = Scenario("install", NONE_YET, {"machine": describe_host(wheel)}, contained=contained)
     with prepared(scenario, session_seed) as run:
         guest = Guest(run.names()["machine"])
         guest.machine.wait_for_unit("multi-user.target")
-        install_wheel(guest, pip, wheel)
+        install_wheel(guest, wheel)
         printed = install_service(guest)
         directory = guest.run("corral up --bridge --print-dir").strip()
         check_secrets(guest, directory, printed)
