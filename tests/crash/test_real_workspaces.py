@@ -234,8 +234,8 @@ async def test_another_member_cannot_approve_a_way_out_of_plan_mode(start):
 @pytest.mark.parametrize("agent", ["claude", "claude-node22"])
 async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     house, work = await start(agent, {"progress": True})
-    chat = Chat(house)
-    await chat.say("the first turn also pays for a title")
+    chat, earlier = Chat(house), lab.count_requests()
+    first = cost_of(await chat.say("the first turn also pays for a title"))
     costs = []
     for prompt in ("one", "two", read_file(agent, work / "none"), "four"):
         await house.stop(RUNNER)  # like an idle stop
@@ -244,8 +244,6 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     unit = CALL_COST_MICROS[agent]
     if agent == "claude":
         assert costs == [unit, unit, 2 * unit, unit]
-    else:  # it also pays for titles, and saves its total only if it exits in time
-        assert all(0 < cost <= 3 * unit for cost in costs), costs
 
     # The model is called, a tool runs, and the cancel comes during the model's second call.
     entry = await chat.send(read_file(agent, work / "none") + " THEN{{done}} LINES4 HOLD{{never}}")
@@ -257,8 +255,13 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     await chat.say(None, kind="cancel", cancels=entry)
     cancelled, following = await chat.reply(entry), await chat.say("next", sender="bob")
     assert cancelled.outcome == "cancelled"
-    assert cost_of(cancelled) >= unit
-    assert unit <= cost_of(following) <= (unit if agent == "claude" else 2 * unit)
+    costs += [first, cost_of(cancelled), cost_of(following)]
+    if agent == "claude":
+        assert cost_of(following) == unit
+    # The newer adapter asks for titles in the background, so any later turn may pay for them.
+    # It saves its total only if it exits in time, so a request may also go uncharged.
+    assert min(costs) >= unit, costs
+    assert sum(costs) <= (lab.count_requests() - earlier) * unit, costs
 
 
 async def test_a_quiet_check_by_claude_says_only_that(start):

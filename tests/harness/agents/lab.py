@@ -181,7 +181,10 @@ class AgentLab(contextlib.ExitStack):
         return self._requests("user", part)
 
     def last_model(self):
-        return json.loads(self._log.read_text().splitlines()[-1])["model"]
+        return [one["model"] for one in self._read_log() if one["role"] != "housekeeping"][-1]
+
+    def count_requests(self):
+        return len(self._read_log())
 
     def tool_results(self, part=""):
         return self._requests("tool", part)
@@ -195,9 +198,12 @@ class AgentLab(contextlib.ExitStack):
                     inside.append(int(link.name))
         return inside
 
-    def _requests(self, role, part):
+    def _read_log(self):
         *complete, _ = self._log.read_text().split("\n")
-        entries = map(json.loads, complete)
+        return [json.loads(line) for line in complete]
+
+    def _requests(self, role, part):
+        entries = self._read_log()
         return [
             entry["text"] for entry in entries if entry["role"] == role and part in entry["text"]
         ]

@@ -241,11 +241,13 @@ class Handler(BaseHTTPRequestHandler):
         prompt = next(written for author, written in reversed(messages) if author == "user")
         tools, directory = offered_tools(body), self.server.directory
         if not tools or "format" in (body.get("text") or {}) or "SUGGESTION MODE" in text:
-            self.respond(Response(["A title"]), body)  # the agent's own housekeeping
-            return
+            role = "housekeeping"  # the agent's own request, such as for a title
         model = body.get("model") or self.path
         with (directory / "requests.jsonl").open("ab", buffering=0) as log:
             log.write(json.dumps({"role": role, "text": text, "model": model}).encode() + b"\n")
+        if role == "housekeeping":
+            self.respond(Response(["A title"]), body)
+            return
         call = tool_call(text, tools) if role == "user" else None
         if call is None and (status := number("HTTP", prompt)):
             message = argument("ERROR", prompt) or "scripted failure"
