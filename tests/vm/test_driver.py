@@ -75,7 +75,7 @@ def test_units_are_waited_for(sample: Machine) -> None:
     assert sample.get_unit_property("sample.service", "User") == "sample"
     with pytest.raises(MachineError, match="no job is going to start it"):
         sample.wait_for_unit("no-such.service")
-    sample.execute("systemd-run --unit=broken false")
+    sample.execute("systemd-run --service-type=oneshot --unit=broken false")  # never active
     with pytest.raises(MachineError, match=r"unit broken\.service failed"):
         sample.wait_for_unit("broken.service")
 
