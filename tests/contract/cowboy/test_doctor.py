@@ -302,7 +302,9 @@ async def test_a_stopped_runner_daemon_and_redis_are_each_reported(one_backend: 
 def test_probes_expect_what_the_published_policy_says() -> None:
     """Each identity's probes, compared with the same policy that the ACL's own tests use."""
     sources = parse_sources(json.dumps(samples.document())).sources
-    for probe in acl_probe.build_probes(AGENT, sources):
+    probes = list(acl_probe.build_probes(AGENT, sources))
+    assert probes
+    for probe in probes:
         for words in (*probe.allowed, *probe.denied):
             verb, key = words[0].lower(), words[1] if len(words) > 1 else ""
             if verb in ("acl", "config", "ping", "info"):

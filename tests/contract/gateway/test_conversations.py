@@ -155,6 +155,7 @@ async def test_attachments_pass_both_ways_across_restarts(tmp_path):
 
 
 @pytest.mark.parametrize("period", ["content_kept_s", "retention_s"])
+@pytest.mark.quick
 async def test_attachments_expire(ends, period):
     await ends.send(FILE)
     entry = await ends.inbox()
@@ -185,6 +186,7 @@ async def test_attachment_limits(ends):
 @pytest.mark.parametrize(
     ("field", "note"), [("{", "could not be read"), ('[{"base64":"!"}]', "1 was left out")]
 )
+@pytest.mark.quick
 async def test_a_broken_attachment_does_not_lose_the_reply(ends, field, note):
     await ends.send("hi")
     done = await ends.outbox(await ends.inbox(), "completed", "here", corral_attachments=field)
@@ -260,6 +262,7 @@ async def test_an_approval_applies_once_to_the_question_shown_and_only_from_the_
         assert "corral_approval" not in await ends.inbox()
 
 
+@pytest.mark.quick
 async def test_an_expired_approval_is_denied(ends):
     await ends.send("deploy")
     entry = await ends.inbox()
@@ -320,6 +323,7 @@ async def test_a_canceled_task_expects_the_cost_of_its_turn(ends):
         assert ended["metadata"] == {COST_KEY: {"amount": 0.25}}
 
 
+@pytest.mark.quick
 async def test_a_chat_reaches_the_inbox_with_a_place_of_the_clients_own(ends):
     chats = []
     for client in list(CLIENTS)[:2]:
@@ -330,6 +334,7 @@ async def test_a_chat_reaches_the_inbox_with_a_place_of_the_clients_own(ends):
     assert chats == [{"group": True}] * 2
 
 
+@pytest.mark.quick
 async def test_a_task_reports_the_cost_of_all_its_turns(ends):
     task = await ends.send("hi")
     asked = await ends.outbox(await ends.inbox(), "input_required", "?", corral_cost_micros=250_000)

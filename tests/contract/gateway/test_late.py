@@ -64,6 +64,7 @@ async def test_each_output_is_one_task_of_the_same_client_and_context(ends):
 
 
 @pytest.mark.parametrize("how", ["answer", "cancel", "withdraw"])
+@pytest.mark.quick
 async def test_a_late_question_ends_like_any_other(ends, how):
     entry = await asked(ends)
     turn = await post(ends, entry, "May I?", "input_required", corral_approval="q-1")
@@ -82,6 +83,7 @@ async def test_a_late_question_ends_like_any_other(ends, how):
     assert status_text(await ends.outbox(answer, "completed", "Approved.")) == "Approved."
 
 
+@pytest.mark.quick
 async def test_a_cursor_stays_valid_after_a_restore(tmp_path):
     async with serving(tmp_path) as ends:
         entry = await asked(ends)
@@ -95,6 +97,7 @@ async def test_a_cursor_stays_valid_after_a_restore(tmp_path):
         assert len(await listed(ends, before["cursor"])) == 1
 
 
+@pytest.mark.quick
 async def test_late_tasks_are_cleared_once_read_and_then_purged(ends):
     gateway, entry = ends.gateway, await asked(ends)
     await post(ends, entry, "read")

@@ -11,7 +11,9 @@ ROWS = contract_page.rows_of(PAGE)
 
 
 def test_every_named_test_exists() -> None:
-    for name in contract_page.named_in(ROWS):
+    names = list(contract_page.named_in(ROWS))
+    assert names
+    for name in names:
         file = name.partition("::")[0]
         assert re.fullmatch(r"tests/(unit|contract|crash)/(\w+/)*test_\w+\.py", file), name
         contract_page.check_named(name)

@@ -42,19 +42,21 @@ async def test_rotated_token_needs_no_restart(guarded, tmp_path, caplog):
     caplog.set_level(logging.DEBUG)
     token = tmp_path / "token"
     token.write_text(RIGHT)
+    refused, accepted = submission("echo"), submission("echo")
     async with agents(guarded.url, token_file=token) as client:
         task = await start_task(client, "after 60 x")
         token.write_text(WRONG)
-        assert await client.send(submission("echo")) == AuthFailed("a2a_http_401")
+        assert await client.send(refused) == AuthFailed("a2a_http_401")
         assert await client.get(AGENT, task.task_id) == AuthFailed("a2a_http_401")
         assert await client.cancel(AGENT, task.task_id) == AuthFailed("a2a_http_401")
         assert await client.find(AGENT, task.context_id, "m") == AuthFailed("a2a_http_401")
         token.unlink()
-        assert await client.send(submission("echo")) == AuthFailed("a2a_token_unreadable")
+        assert await client.send(refused) == AuthFailed("a2a_token_unreadable")
         token.write_text(RIGHT)
-        assert isinstance(await client.send(submission("echo")), Task)
+        assert isinstance(await client.send(accepted), Task)
     assert "secret" not in caplog.text
-    assert not any(entry.get("text") == "echo" for entry in guarded.effects[:1])
+    assert guarded.starts(refused.message_id) == 0
+    assert guarded.starts(accepted.message_id) == 1
 
 
 async def test_token_that_would_be_two_headers_is_not_sent(guarded, tmp_path):

@@ -6,6 +6,8 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from corral.cowboy.runner.protocol import (
     Finished,
     Go,
@@ -196,7 +198,7 @@ def test_a_process_that_leaves_its_cgroup_is_found(world: World) -> None:
     world.launch = replace(world.launch, use_cgroups=True)
     root = cgroup.choose_root(Path(world.launch.runs))[0] if in_cgroup(world) else None
     if root is None:
-        return  # the fallback has nothing to leave
+        pytest.skip("needs a writable cgroup v2 hierarchy")
     pids = world.directory / "pids"
     target = world.directory / "target"
     move = f"setsid env -i sh -c 'echo $$ > {target}/cgroup.procs; echo $$ >> {pids}; {STAY}'"

@@ -254,9 +254,9 @@ def open_directory(world: World, reachable: Path) -> None:
 
 @pytest.mark.usefixtures("open_directory")
 def test_other_users_cannot_reach_the_socket(world: World) -> None:
-    world.up()
     if os.getuid() != 0:
-        return  # tests/unit/cowboy/runner/test_server.py has the rule
+        pytest.skip("needs root")
+    world.up()
     assert as_other_user(world.socket, DAEMON_UID) == "PermissionError"
     world.socket.chmod(0o666)  # and if it were open, the runner would look at the peer
     assert as_other_user(world.socket, DAEMON_UID) == "Rejected"

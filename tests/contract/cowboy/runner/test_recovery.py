@@ -128,7 +128,7 @@ def test_a_cgroup_without_a_record_is_ended_too(world: World) -> None:
     """As after a kill between the creation of the cgroup and the record of its run."""
     world.launch = replace(world.launch, use_cgroups=True)
     if not in_cgroup(world):
-        return  # the fallback has nothing of the kind
+        pytest.skip("needs a writable cgroup v2 hierarchy")
     root, _ = cgroup.choose_root(Path(world.launch.runs))
     assert root is not None
     path = root.create("0" * 32)

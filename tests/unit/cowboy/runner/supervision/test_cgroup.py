@@ -97,8 +97,7 @@ def test_two_deployments_never_share_names(tmp_path: Path) -> None:
         place.mkdir()
     roots = [cgroup.choose_root(place)[0] for place in places]
     if None in roots:
-        assert roots == [None, None]
-        return
+        pytest.skip("needs a writable cgroup v2 hierarchy")
     made = [root.create("t") for root in roots if root is not None]
     try:
         assert [root.existing() for root in roots if root is not None] == [[made[0]], [made[1]]]
@@ -113,11 +112,9 @@ def test_a_missing_cgroup_is_empty_and_counts_as_removed(tmp_path: Path) -> None
 
 
 def test_a_real_cgroup_from_join_to_removal(tmp_path: Path) -> None:
-    """Needs a cgroup v2 hierarchy that this user may write to; else the choice is what counts."""
     root, why = cgroup.choose_root(tmp_path)
     if root is None:
-        assert why
-        return
+        pytest.skip(why)
     path = root.create("t")
     with subprocess.Popen(
         ["/bin/sh", "-c", "read go; sleep 1000 & sleep 1000"], stdin=subprocess.PIPE
@@ -141,8 +138,7 @@ def test_only_old_empty_cgroups_of_others_are_swept(
 ) -> None:
     root, why = cgroup.choose_root(tmp_path)
     if root is None:
-        assert why
-        return
+        pytest.skip(why)
     empty, used = root.create("0"), root.create("1")
     with worlds.sleeper() as run:
         (used / "cgroup.procs").write_text(str(run.pid))

@@ -1,0 +1,82 @@
+"""Restoring the folder of a `corral up` destroys nothing, and writes only inside that folder."""
+
+import os
+import stat
+import tarfile
+
+import pytest
+
+from corral.backup import archive
+from corral.backup.create import create_backup
+from corral.core.errors import ConfigError, StorageError, UsageError
+from corral.local import up_options
+from corral.local.backups.layout import FILES, LAYOUT_FILE, Layout
+from corral.local.backups.restore import restore
+from corral.local.stack import lifecycle
+
+
+@pytest.fixture
+def folder(house, monkeypatch):
+    """A deployment without stores. Its file `state` has changed since the backup."""
+    monkeypatch.setattr(os, "sync", lambda: None)  # it would wait for every other test
+    folder = house.base / "up"
+    house.put({"up/state": b"old"})
+    (folder / "link").symlink_to(house.lib)
+    layout = Layout(directory=folder, agents=[], postgres_major=None, synapse_database="sqlite")
+    writers = {
+        LAYOUT_FILE: lambda file: file.write(layout.model_dump_json().encode()),
+        FILES: lambda file: archive.pack(folder, file, lambda _: False, {}),
+    }
+    create_backup(house.host, house.target, print, writers)
+    house.put({"up/state": b"new"})
+    return folder
+
+
+def test_a_refused_restore_changes_nothing(house, folder):
+    with pytest.raises(StorageError, match="is not empty"):
+        restore(folder, house.target, print, replace=False)
+    with lifecycle.locked(folder), pytest.raises(UsageError, match="is running"):
+        restore(folder, house.target, print, replace=True)
+    with pytest.raises(UsageError, match="inside the deployment"):
+        restore(house.base, house.target, print, replace=True)
+    with pytest.raises(ConfigError, match="backup of a `corral up`"):
+        house.restore(replace=True)
+    (house.target / "deployment" / FILES).write_bytes(b"cut")
+    with pytest.raises(StorageError, match="is damaged"):
+        restore(folder, house.target, print, replace=True)
+    assert (folder / "state").read_text() == "new"
+
+
+def test_replaced_state_is_kept_and_the_restored_one_is_private(house, folder):
+    restore(folder, house.target, print, replace=True)
+    assert [path.read_text() for path in sorted(folder.rglob("state"))] == ["new", "old"]
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, folder / "state")] == [
+        0o700,
+        0o600,
+    ]
+    assert (folder / "link").is_symlink()
+    assert up_options.parse(["--dir", str(folder)]).dir == folder
+
+
+def test_nothing_starts_after_an_interrupted_restore(house, folder, monkeypatch):
+    def fail(*_):
+        raise OSError
+
+    monkeypatch.setattr(archive, "unpack", fail)
+    with pytest.raises(StorageError):
+        restore(folder, house.target, print, replace=True)
+    with pytest.raises(ConfigError, match="was interrupted"):
+        up_options.parse(["--dir", str(folder)])
+
+
+@pytest.mark.parametrize("name", ["../outside", "{tmp_path}/outside", "link"])
+def test_an_archive_cannot_write_outside_the_folder(tmp_path, name):
+    link = tarfile.TarInfo("link")
+    link.type, link.linkname = tarfile.SYMTYPE, "../outside"
+    with tarfile.open(tmp_path / FILES, "w") as tar:
+        tar.addfile(link)
+        tar.addfile(tarfile.TarInfo(name.format(tmp_path=tmp_path)))
+    (tmp_path / "up").mkdir()
+    with pytest.raises((StorageError, FileExistsError)):
+        archive.unpack(tmp_path / FILES, tmp_path / "up")
+    assert not (tmp_path / "outside").exists()

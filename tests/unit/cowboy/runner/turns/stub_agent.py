@@ -1,0 +1,114 @@
+"""An ACP agent that starts in milliseconds, which `acp_scripted` with its SDK does not.
+
+Each line of a prompt is one step:
+
+    ask KIND PATH    ask permission for a tool call, and reply with the chosen option
+    tool KIND PATH   report a completed tool call
+    fail KIND PATH   report a failed one
+    sh COMMAND       reply with the command's output
+    at-exit COMMAND  run the command when the agent stops
+    enter MODE       change the mode unasked
+    show KEY         reply with `mode`, `cwd`, `sessionId` or `mcpServers`
+    error TEXT       end the prompt with an error
+    end              end the prompt, so that the next steps are late output
+
+Any other line is echoed.
+"""
+
+import atexit
+import json
+import os
+import sys
+
+MODES = ("default", "plan", "acceptEdits", "yolo")
+OPTIONS = ("allow_always", "allow_once", "reject_once")
+
+session = {"mode": "default", "sessionId": os.urandom(4).hex()}
+
+
+def send(**message):
+    sys.stdout.write(json.dumps({"jsonrpc": "2.0", **message}) + "\n")
+    sys.stdout.flush()
+
+
+def update(name, **fields):
+    params = {"sessionId": session["sessionId"], "update": {"sessionUpdate": name, **fields}}
+    send(method="session/update", params=params)
+
+
+def say(text):
+    update("agent_message_chunk", content={"type": "text", "text": text})
+
+
+def describe_call(words):
+    kind, _, path = words.partition(" ")
+    return {"toolCallId": "call", "title": path, "kind": kind, "locations": [{"path": path}]}
+
+
+def ask(call):
+    options = [{"optionId": kind, "name": kind, "kind": kind} for kind in OPTIONS]
+    send(
+        id="ask", method="session/request_permission", params={"toolCall": call, "options": options}
+    )
+    response = next(one for one in map(json.loads, sys.stdin) if one.get("id") == "ask")
+    choice = response["result"]["outcome"].get("optionId", "cancelled")
+    with open(os.environ["DECISIONS"], "a") as log:  # noqa: PTH123  pathlib is slow to import
+        log.write(f"{choice}\n")
+    return choice
+
+
+def run_step(line, request_id):
+    verb, _, rest = line.partition(" ")
+    match verb:
+        case "ask":
+            say(ask(describe_call(rest)))
+        case "tool" | "fail":
+            update(
+                "tool_call",
+                status="completed" if verb == "tool" else "failed",
+                **describe_call(rest),
+            )
+        case "sh":
+            with os.popen(rest) as output:  # noqa: S605
+                say(output.read().strip())
+        case "at-exit":
+            atexit.register(os.system, rest)
+        case "enter":
+            session["mode"] = rest
+            update("current_mode_update", currentModeId=rest)
+        case "show":
+            say(str(session[rest]))
+        case "error":
+            send(id=request_id, error={"code": -32603, "message": rest})
+        case "end":
+            send(id=request_id, result={"stopReason": "end_turn"})
+            # Messages that arrive with the response would still count as the prompt's.
+            os.close(os.open(os.environ["CONTINUE"], os.O_RDONLY))
+        case _:
+            say(line)
+
+
+def handle(request):
+    params = request["params"]
+    match request["method"]:
+        case "initialize":
+            capabilities = {"sessionCapabilities": {"resume": {}}}
+            send(id=request["id"], result={"protocolVersion": 1, "agentCapabilities": capabilities})
+        case "session/new" | "session/resume":
+            session.update(params)
+            modes = {"currentModeId": "default", "availableModes": [{"id": one} for one in MODES]}
+            send(id=request["id"], result={"sessionId": session["sessionId"], "modes": modes})
+        case "session/set_mode":
+            session["mode"] = params["modeId"]
+            send(id=request["id"], result={})
+        case "session/prompt":
+            steps = [block["text"] for block in params["prompt"] if "text" in block][-1].split("\n")
+            for step in steps:
+                run_step(step, request["id"])
+            if not any(step.startswith(("end", "error ")) for step in steps):
+                send(id=request["id"], result={"stopReason": "end_turn"})
+
+
+if __name__ == "__main__":
+    for message in sys.stdin:
+        handle(json.loads(message))

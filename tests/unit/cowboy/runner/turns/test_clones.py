@@ -1,0 +1,81 @@
+"""A conversation works in its own clone, which is never removed while it has work or is in use."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+GIT = "git -c user.name=test -c user.email=test@example.org"
+COMMIT = f"{GIT} commit -q --allow-empty -m work"
+WORK = {
+    "changed": "echo more >>file",
+    "untracked": "git config status.showUntrackedFiles no && touch new",
+    "unpushed": COMMIT,
+    "other-branch": f"git checkout -qb side && {COMMIT} && git checkout -q -",
+    "stash": f"echo more >>file && {GIT} stash -q",
+    "worktree": "git worktree add -q --detach ~/tree",
+    "submodule": "mkdir .git/modules",
+    "damaged": "echo broken >.git/index",
+}
+
+
+@pytest.fixture
+def source(tmp_path):
+    script = f"git init -q shop && cd shop && touch file && git add file && {COMMIT}"
+    environment = {"PATH": os.environ["PATH"]}
+    subprocess.run(["/bin/sh", "-c", script], cwd=tmp_path, env=environment, check=True)
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/sync").write_text("#!/bin/sh\n")  # the real one waits for every other test
+    (tmp_path / "bin/sync").chmod(0o755)
+    return tmp_path / "shop"
+
+
+@pytest.fixture
+async def clone(runner, source):
+    """The first conversation's clone. There is no room for a second one."""
+    await runner.start(
+        projects={"shop": {"path": str(source)}}, default_project="shop", checkouts_max=1
+    )
+    return Path(await runner.say("show cwd"))
+
+
+async def check_kept(runner, clone):
+    result = await runner.run("hello", session="second")
+    assert (clone / "file").exists()
+    assert "all checkouts are in use" in result.detail
+
+
+@pytest.mark.parametrize("kind", WORK)
+async def test_a_clone_with_work_is_kept(runner, clone, kind):
+    assert await runner.say(f"sh {WORK[kind]} && echo ok") == "ok"
+    await check_kept(runner, clone)
+
+
+async def test_a_clone_with_an_open_question_is_kept(runner, clone):
+    question = await runner.run("ask edit file")
+    await check_kept(runner, clone)
+    assert (await runner.answer(question, "yes")).reply == b"allow_once"
+
+
+async def test_work_that_the_agent_saves_at_its_exit_is_kept(runner, clone):
+    await runner.say("at-exit touch new")
+    await check_kept(runner, clone)
+
+
+async def test_a_clone_whose_work_is_pushed_makes_room(runner, clone, source):
+    assert {path.stat().st_nlink for path in clone.glob(".git/objects/??/*")} == {1}
+    await runner.say(f"sh {COMMIT} && git push -q origin HEAD")
+    assert Path(await runner.say("show cwd", session="second")) not in (clone, source)
+    assert not clone.exists()
+
+
+async def test_a_sender_chooses_only_a_named_project_and_gets_a_new_session(runner, tmp_path):
+    await runner.start(projects={"shop": {"path": str(tmp_path), "checkout": "shared"}})
+    before = await runner.say("show sessionId")
+    for name in (tmp_path, "..", "../shop"):
+        assert "no such project" in await runner.say(f"!project {name} show cwd")
+    await runner.say("!project shop")
+    assert await runner.say("show sessionId") != before
+    await runner.start()
+    assert "shop is not available" in (await runner.run("show cwd")).detail

@@ -1,0 +1,78 @@
+"""Only the operator's modes are permitted, and only its owner or an admin lifts a mode lock."""
+
+import pytest
+
+from corral.core.wire import chats
+from corral.cowboy.runner.acp.mode_locks import is_as_strict
+
+
+async def read_mode(runner, **fields):
+    return (await runner.say("show mode", **fields)).split()[-1]
+
+
+@pytest.fixture
+async def locked(runner, tmp_path):
+    """A conversation in which ada has chosen the mode `plan`."""
+    await runner.start(projects={"shop": {"path": str(tmp_path), "checkout": "shared"}})
+    assert "is now" in await runner.say("!mode plan")
+    return runner
+
+
+async def test_only_permitted_modes_last(runner):
+    await runner.start()
+    assert "does not permit" in await runner.say("!mode yolo", admin=True)
+    await runner.say("enter yolo")
+    assert await read_mode(runner) == "default"
+
+
+async def test_a_choice_ends_with_the_operators_permission(runner):
+    await runner.start(modes=["yolo"])
+    assert "is now" in await runner.say("!mode yolo")
+    await runner.start(mode="plan")
+    assert "no longer available" in await runner.say("hello")
+    assert await read_mode(runner) == "plan"
+
+
+async def test_another_person_cannot_leave_the_mode_or_approve_a_plan(locked):
+    for text in ("!mode default", "ask switch_mode plan"):
+        assert "Only ada" in await locked.say(text, sender=b"bob")
+    assert locked.decisions == ["reject_once"]
+
+
+@pytest.mark.parametrize("detour", ["/clear", "!project shop", "enter default", "!mode plan"])
+async def test_another_person_cannot_get_around_the_lock(locked, detour):
+    await locked.say(detour, sender=b"bob")
+    assert await read_mode(locked, sender=b"bob") == "plan"
+    assert "Only ada" in await locked.say("!mode default", sender=b"bob")
+
+
+async def test_the_lock_outlasts_the_runner_and_the_conversation_in_its_own_room(locked):
+    await locked.start()
+    assert await read_mode(locked, session="after !new") == "plan"
+    assert await read_mode(locked, session="other", chat=b'{"place": "other"}') == "default"
+
+
+@pytest.mark.parametrize("who", [{}, {"sender": b"bob", "admin": True}], ids=["owner", "admin"])
+async def test_the_owner_or_an_admin_lifts_the_lock(locked, who):
+    await locked.say("!mode default", **who)
+    assert await read_mode(locked, sender=b"eve") == "default"
+
+
+@pytest.mark.parametrize(
+    ("mode", "other", "expected"),
+    [
+        ("plan", "unknown", True),
+        ("default", "acceptEdits", True),
+        ("acceptEdits", "default", False),
+        ("yolo", "acceptEdits", False),
+        ("unknown", "yolo", False),
+        ("default", "unknown", False),
+    ],
+)
+def test_a_mode_is_as_strict_only_if_that_is_known(mode, other, expected):
+    assert is_as_strict(mode, other) is expected
+
+
+@pytest.mark.parametrize("field", [None, b"{", b"{}", b'{"admin": "false"}', b'{"admin": 1}'])
+def test_only_true_makes_an_admin(field):
+    assert not chats.decode(field).admin

@@ -1,0 +1,133 @@
+"""`corral up` and `corral service` keep secrets private, and give them only to their owner."""
+
+import os
+import stat
+
+import pytest
+
+from corral.core.errors import ConfigError, UsageError
+from corral.local import service, up_options
+from corral.local.stack.mode import Mode
+
+SECRET = "correct-horse"
+ACCOUNT = ("--account", "@bot:example.org", "--allow", "@me:example.org")
+SYSTEMCTL = (
+    "#!/bin/sh\nprintf 'ActiveState=activating\\nSubState=start\\nUnitFileState=enabled\\n'\n"
+)
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    """A deployment's folder, for a user whose `systemctl` does nothing."""
+    (tmp_path / "systemctl").write_text(SYSTEMCTL)
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("API_KEY", SECRET)
+    monkeypatch.setenv("UNRELATED", "not-for-the-agent")
+    monkeypatch.setattr(os, "sync", lambda: None)  # it would wait for every other test
+    monkeypatch.chdir(tmp_path)
+    return tmp_path / "up"
+
+
+def parse(folder, *words):
+    return up_options.parse(["--dir", str(folder), *words])
+
+
+def install(folder, *words):
+    assert service.main(["install", "--dir", str(folder), *words]) == 1  # installed, not yet ready
+
+
+def find_modes(folder, text):
+    """Return the mode of each file that contains the text, the unit included, by name."""
+    files = [path for path in folder.parent.rglob("*") if path.is_file()]
+    return {
+        path.name: stat.S_IMODE(path.stat().st_mode) for path in files if text in path.read_text()
+    }
+
+
+def test_the_agent_inherits_only_the_basic_and_the_named_variables(folder):
+    environment = parse(folder, "--env", "API_KEY", "--", "cat").own.environment()
+    basic = {"HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR"}
+    assert environment.keys() - basic == {"API_KEY"}
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        (("--env", f"API_KEY={SECRET}"), "takes a name"),
+        (("--env", "COWBOY_REDIS_PASSWORD"), "reserved"),
+        (ACCOUNT[:2], "needs --allow"),
+    ],
+)
+def test_unsafe_options_are_refused(folder, monkeypatch, words, reason):
+    monkeypatch.setenv("COWBOY_REDIS_PASSWORD", SECRET)
+    with pytest.raises(UsageError, match=reason) as raised:
+        parse(folder, *words, "--", "cat")
+    assert SECRET not in str(raised.value)
+
+
+def test_a_url_with_a_password_is_refused(folder, capsys):
+    with pytest.raises(SystemExit):
+        parse(folder, "--model", "m", "--model-url", f"http://me:{SECRET}@127.0.0.1")
+    assert "must not contain a user name or password" in capsys.readouterr().err
+
+
+def test_a_users_program_is_never_started_twice(folder):
+    source = {"runner": {"kind": "exec"}, "on_interrupt": "resume"}
+    parse(folder, "--", "cat").own.configure({"sources": {"a2a": source}})
+    assert source["on_interrupt"] == "notify"
+
+
+def test_a_service_keeps_its_key_in_one_private_file_until_it_is_removed(folder):
+    install(folder, "--env", "API_KEY", "--", "cat")
+    assert find_modes(folder, SECRET) == {"service.env": 0o600}
+    assert find_modes(folder, "not-for-the-agent") == {}
+    assert stat.S_IMODE(folder.stat().st_mode) == 0o700
+    assert "*" in (folder / ".gitignore").read_text().splitlines()
+    assert service.main(["uninstall"]) == 0
+    assert find_modes(folder, SECRET) == {}
+    assert (folder / "corral.toml").exists()
+
+
+def test_another_deployments_unit_and_the_users_own_are_left_alone(folder, tmp_path):
+    install(folder, "--", "cat")
+    for action in ("install", "uninstall"):
+        assert service.main([action, "--dir", str(tmp_path / "other")]) == 64
+    unit = tmp_path / "config/systemd/user/corral.service"
+    unit.write_text("[Unit]\n")
+    assert service.main(["install", "--dir", str(folder)]) == 64
+    assert unit.read_text() == "[Unit]\n"
+
+
+def test_a_service_keeps_its_passwords_out_of_the_journal(folder):
+    folder.mkdir()
+    assert SECRET not in Mode(is_service=True).choose_greeting(folder, "ready", SECRET)
+    assert find_modes(folder, SECRET) == {"usage.txt": 0o600}
+
+
+def test_a_typed_password_is_kept_in_one_private_file(folder, monkeypatch):
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("getpass.getpass", lambda _: SECRET)
+    install(folder, *ACCOUNT, "--", "cat")
+    assert find_modes(folder, SECRET) == {"password-@bot:example.org": 0o600}
+
+
+@pytest.mark.parametrize("flag", ["--password-file", "--token-file"])
+def test_another_account_gets_neither_the_old_secret_nor_the_old_server(folder, tmp_path, flag):
+    (tmp_path / "old-secret").write_text(SECRET)
+    install(
+        folder, *ACCOUNT, flag, "old-secret", "--homeserver", "https://old-server.invalid", "--save"
+    )
+    same = str(parse(folder).configuration.tables)
+    other = str(parse(folder, "--account", "@bot:example.net").configuration.tables)
+    for old in ("old-secret", "old-server"):
+        assert old in same
+        assert old not in other
+
+
+def test_an_account_cannot_take_over_a_folder_with_its_own_homeserver(folder):
+    (folder / "synapse").mkdir(parents=True)
+    (folder / "synapse/homeserver.json").write_text("{}")
+    with pytest.raises(ConfigError, match="without a Matrix account"):
+        parse(folder, *ACCOUNT)
