@@ -38,7 +38,7 @@ packages.buildPythonApplication {
     cp --remove-destination ${../../LICENSE} LICENSE
   '';
 
-  build-system = [ packages.setuptools ];
+  build-system = [ packages.hatchling ];
   dependencies = (librariesOf packages).all;
 
   # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the

@@ -3,7 +3,9 @@
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
+import venv
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -181,6 +183,33 @@ def test_one_stage_needs_only_its_own_packages(bare: Bare) -> None:
     assert "nix-bin" not in bare.run("test", "unit")[1]
     assert "nix-bin" in bare.run("test", "nix", "-k", "contract")[1]
     assert "redis-tools" not in bare.run("test", "nix", "-k", "contract")[1]
+
+
+def test_an_environment_of_uv_or_pip_is_kept_and_pinned_again_after_a_change(tmp_path):
+    shutil.copy(ROOT / "corral", tmp_path)
+    pins = tmp_path / "python/requirements"
+    pins.mkdir(parents=True)
+    (pins / "build.txt").touch()
+    (pins / "runtime.txt").write_text("unused==1 ; python_version < '3'\n")
+    venv.create(tmp_path / ".venv", symlinks=True)
+    (packages,) = tmp_path.glob(".venv/lib/*/site-packages")
+
+    def add_package(name):
+        (packages / f"{name}-1.dist-info").mkdir()
+        (packages / f"{name}-1.dist-info/METADATA").write_text(f"Name: {name}\nVersion: 1\n")
+
+    def installs_pins():
+        env = os.environ | {"CORRAL_VENV": "", "CORRAL_PYTHON": sys.executable}
+        argv = [tmp_path / "corral", "setup"]
+        return b"pinned packages" in subprocess.check_output(
+            argv, env=env, stderr=subprocess.STDOUT
+        )
+
+    add_package("corral")
+    assert [installs_pins(), installs_pins()] == [True, False]
+    add_package("newer")
+    assert installs_pins()
+    assert (packages / "corral-1.dist-info").exists()
 
 
 def test_missing_programs_are_listed_without_apt(bare: Bare) -> None:

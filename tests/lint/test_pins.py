@@ -93,6 +93,15 @@ def test_the_root_and_the_python_folder_describe_the_same_distribution() -> None
         tomllib.loads((folder / "pyproject.toml").read_text()) for folder in (ROOT, ROOT / "python")
     )
     assert outer["project"] == inner["project"]
-    assert (
-        outer["tool"]["setuptools"]["package-data"] == inner["tool"]["setuptools"]["package-data"]
-    )
+    assert outer["build-system"] == inner["build-system"]
+
+
+def test_the_test_extra_has_the_pinned_tools_and_servers() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert set(map(Requirement, project["optional-dependencies"]["test"])) == {
+        *asked_for(REQUIREMENTS / "test.in").values(),
+        *asked_for(REQUIREMENTS / "synapse.in").values(),
+        asked_for(REQUIREMENTS / "ceiling.in")["import-linter"],
+        asked_for(REQUIREMENTS / "a2a-1.in")["a2a-sdk"],
+        Requirement("pip"),
+    }

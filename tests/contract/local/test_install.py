@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tarfile
 import tomllib
 import venv
 import zipfile
@@ -25,27 +26,45 @@ from tests.harness.console import Console
 from tests.lint import repository
 
 PIP = [sys.executable, "-I", "-m", "pip", "--quiet"]
+# What building and running another commit leaves in a clone.
+LEFTOVERS = (
+    "build/lib/corral/core/httpserver.py",
+    "python/build/lib/corral/core/httpserver.py",
+    "python/corral/core/__pycache__/httpserver.cpython-311.pyc",
+    "python/corral/removed/__pycache__/__init__.cpython-311.pyc",
+)
 
 
-def build(folder, scratch):
+def build(folder, scratch, leftovers=()):
     """Build a wheel from a copy of the checkout, with the pinned build tool."""
     source = scratch / "source"
     ignored = shutil.ignore_patterns(".*", "__pycache__", "build", "*.egg-info")
     shutil.copytree(repository.ROOT, source, symlinks=True, ignore=ignored)
+    for name in leftovers:
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        (source / name).touch()
     options = ["--no-deps", "--no-build-isolation", "--wheel-dir", scratch]
     subprocess.run([*PIP, "wheel", *options, source / folder], check=True)
     return next(scratch.glob("corral-*.whl"))
 
 
 @pytest.mark.parametrize("folder", [".", "python"])
-def test_the_wheel_has_every_file_the_readme_and_the_licence(folder, tmp_path):
+def test_the_wheel_has_exactly_the_commits_files(folder, tmp_path):
     wanted = [repository.name(path) for path in repository.files()]
-    with zipfile.ZipFile(build(folder, tmp_path)) as wheel:
-        packed = {f"python/{name}" for name in wheel.namelist()}
-        assert {name for name in wanted if name.startswith("python/corral/")} <= packed
+    with zipfile.ZipFile(build(folder, tmp_path, LEFTOVERS)) as wheel:
+        packed = {f"python/{name}" for name in wheel.namelist() if ".dist-info/" not in name}
+        assert {name for name in wanted if name.startswith("python/corral/")} == packed
         info = {Path(name).name: wheel.read(name) for name in wheel.namelist() if "-info/" in name}
     assert b"\n# Corral\n" in info["METADATA"]
     assert b"Apache License" in info["LICENSE"]
+
+
+@pytest.mark.parametrize("folder", [".", "python"])
+def test_the_source_archive_has_the_readme_and_the_licence_as_files(folder, tmp_path):
+    argv = [sys.executable, "-m", "hatchling", "build", "--target=sdist", f"--directory={tmp_path}"]
+    subprocess.run(argv, cwd=repository.ROOT / folder, check=True)
+    with tarfile.open(next(tmp_path.glob("corral-*.tar.gz"))) as archive:
+        assert {"README.md", "LICENSE"} <= {Path(one.name).name for one in archive if one.isfile()}
 
 
 def test_the_installed_program_runs_the_readmes_commands(reachable):
@@ -55,7 +74,9 @@ def test_the_installed_program_runs_the_readmes_commands(reachable):
     wheel = build(".", reachable)
     subprocess.run([*PIP, "--python", prefix, "install", "--no-deps", wheel], check=True)
     (packages,) = prefix.glob("lib/*/site-packages")
-    (packages / "pinned.pth").write_text(sysconfig.get_path("purelib"))
+    for library in Path(sysconfig.get_path("purelib")).iterdir():
+        if not re.search("corral|synapse", library.name):  # the extra `test` installs both
+            (packages / library.name).symlink_to(library)
     shell = Shell(reachable, {"PATH": os.environ["PATH"]}, (str(prefix / "bin/corral"),))
 
     (line,) = shell.run("demo", status=69).stderr.splitlines()

@@ -5,6 +5,7 @@ The entry script creates the SDK's environments (1.x and 0.3) on demand.
 
 import contextlib
 import functools
+import importlib.metadata
 import os
 import shutil
 import socket
@@ -52,6 +53,9 @@ class Peer:
 @functools.cache
 def sdk_python(release: str) -> Path:
     """The interpreter of the environment `a2a-RELEASE`, which is created if necessary."""
+    installed = importlib.metadata.distributions(name="a2a-sdk")  # by the extra `test`
+    if any(sdk.version.startswith(f"{release}.") for sdk in installed):
+        return Path(sys.executable)
     subprocess.run([ROOT / "corral", "setup", "--env", f"a2a-{release}"], check=True)
     venv = os.environ.get("CORRAL_VENV") or str(ROOT / ".venv")
     return Path(f"{venv}-a2a-{release}") / "bin" / "python"

@@ -1,6 +1,7 @@
 """A homeserver and the bridge intake that it delivers to, for tests of their interaction."""
 
 import asyncio
+import importlib.util
 import os
 import sqlite3
 import subprocess
@@ -33,8 +34,8 @@ DELIVERED_S = 30.0
 
 
 def ready_to_start() -> None:
-    """Create the Synapse environment, once per checkout (about a minute)."""
-    if PYTHON_VARIABLE in os.environ:
+    """Create the Synapse environment, once per checkout, unless Synapse is installed."""
+    if PYTHON_VARIABLE in os.environ or importlib.util.find_spec("synapse"):
         return
     subprocess.run([ROOT / "corral", "setup", "--synapse"], check=True)
 
