@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.contract.compat.releases import RELEASES
 from tests.nix import hosts, nix
 
 ACCEPTED = """
@@ -20,7 +21,7 @@ ACCEPTED = """
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])
+@pytest.mark.parametrize("release", RELEASES)
 def test_released_options_are_accepted(release):
     file = nix.SAMPLES / f"options-{release}.json"
     accepted = hosts.one("[ ]", ACCEPTED.replace("FILE", str(file)))

@@ -1,4 +1,4 @@
-"""A host runs the modules and the code of release 0.3, switches to the current ones, and back.
+"""A host runs the modules and the code of a release, switches to the current ones, and back.
 
 This is no scenario of `scenarios/`, because it needs the repository's history.
 """
@@ -28,9 +28,9 @@ SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
 WAIT_S = 300
 
 
-def render_release(folder):
+def render_release(release, folder):
     """The host by the release's modules. The stubs of NixOS and its servers are today's."""
-    extract_release("0.3", folder, "modules", "python", "services")
+    extract_release(release, folder, "modules", "python", "services")
     for part in ("tests/nix", "tests/vm"):
         shutil.copytree(ROOT / part, folder / part, ignore=shutil.ignore_patterns("__pycache__"))
     (folder / "tests/__init__.py").touch()
@@ -96,29 +96,31 @@ class Guest:
     def switch(self, system):
         self.run(f"/{SYSTEM_PROFILE}/{system}/bin/switch-to-configuration test")
 
-    def check_release(self, version):
+    def check_release(self, version, prefix):
         """Every service runs that release, and its `corral doctor` finds no fault."""
         doctor = f"SSL_CERT_FILE={CERTIFICATE} corral doctor --timeout 200"
         self.machine.wait_until_succeeds(doctor, timeout=120)
         assert self.run("corral --version").split()[-1] == version
-        prefix = PREFIX if version == __version__ else OLD
         for unit in SERVICES:
             pid = self.machine.get_unit_property(f"{unit}.service", "MainPID")
             assert self.run(f"cat /proc/{pid}/cmdline").startswith(f"/{prefix}/bin/python"), unit
 
 
 @pytest.mark.timeout(3600)
-def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(tmp_path, session_seed):
+@pytest.mark.parametrize("release", ["0.3", "0.4"])
+def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
+    release, tmp_path, session_seed
+):
     contained = "CORRAL_VM_ACCEL" not in os.environ  # emulation is ten times slower
     if contained and (why := container.missing()):
         pytest.skip(why)
-    host = render_release(tmp_path)
+    host = render_release(release, tmp_path)
     host.specialisations["current"] = render(HOST)
     scenario = Scenario("upgrade", NONE_YET, {"machine": host}, contained=contained)
     with prepared(scenario, session_seed) as run:
         guest = Guest(run.names()["machine"])
         guest.machine.wait_for_unit("corral-users.service")
-        guest.check_release("0.3.0")
+        guest.check_release(f"{release}.0", OLD)
         guest.start_phone()
         guest.use_phone("scout before")
         guest.run("corral backup /var/before-upgrade")
@@ -131,7 +133,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(tmp_path, se
         guest.wait_for_open_jobs(4)
 
         guest.switch("specialisation/current")
-        guest.check_release(__version__)
+        guest.check_release(__version__, PREFIX)
         assert "duplicate" in guest.deliver("old-build")
         guest.deliver("new-build")
         # The second tick became due after the upgrade.
@@ -147,5 +149,5 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(tmp_path, se
         guest.wait_for_open_jobs(0)
         guest.run("systemctl stop a2a-bridge")  # 0.3's would wait for the stopped PostgreSQL
         guest.switch(".")
-        guest.check_release("0.3.0")
+        guest.check_release(f"{release}.0", OLD)
         assert guest.count_posts(*words) == [1] * len(words)

@@ -4,7 +4,7 @@ import subprocess
 
 from tests.lint.repository import ROOT
 
-RELEASES = {"0.1": "49778de", "0.2": "a765e4e", "0.3": "60dfb56"}
+RELEASES = {"0.1": "49778de", "0.2": "a765e4e", "0.3": "60dfb56", "0.4": "507d7227"}
 
 
 def extract_release(name, folder, *paths):

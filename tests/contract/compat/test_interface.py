@@ -3,6 +3,7 @@
 import functools
 import importlib
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -13,11 +14,25 @@ from corral.cowboy import domain
 from corral.local import bridge_up, demo, up, up_options
 from corral.local.stack.topology import base_environment
 from tests.contract.compat import interface
+from tests.contract.compat.releases import RELEASES
+from tests.lint.repository import ROOT
+
+# Units, agents' MCP configurations and users' scripts run these with `python -m`.
+MODULES = (
+    *(f"{name}.main" for name in interface.PROGRAMS),
+    *("local.demo", "local.up", "local.say", "local.testing.a2a_agent"),
+)
+# A saved agent's command has the path of one of these.
+SCRIPTS = ("agents/chat.py", "agents/scripted.py", "agents/uppercase.py", "testing/acp_scripted.py")
 
 
-@pytest.fixture(params=["0.1", "0.2", "0.3"])
+def read_interface(release):
+    return json.loads(Path(__file__).with_name(f"interface-{release}.json").read_text())
+
+
+@pytest.fixture(params=RELEASES)
 def released(request):
-    return json.loads(Path(__file__).with_name(f"interface-{request.param}.json").read_text())
+    return read_interface(request.param)
 
 
 def accepts(now: list[str], then: list[str]) -> bool:
@@ -35,17 +50,20 @@ def accepts(now: list[str], then: list[str]) -> bool:
     )
 
 
+@pytest.mark.quick
 def test_a_breaking_signature_is_detected():
     assert accepts(["a", "b=", "c=", "*d="], ["a", "b", "*c="])
     for now in (["b", "a"], ["a"], ["a", "b"], ["a", "*b="], ["a", "b=", "*c"]):
         assert not accepts(now, ["a", "b="])
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:corral.* has moved:DeprecationWarning")
 def test_released_names_import_and_take_the_same_arguments(released):
-    del released["commands"]
     broken = []
     for path, names in released.items():
+        if path in {"commands", "settings"}:
+            continue
         module = importlib.import_module(path)
         for name, then in names.items():
             try:
@@ -58,10 +76,15 @@ def test_released_names_import_and_take_the_same_arguments(released):
     assert not broken, "\n".join(broken)
 
 
+@pytest.mark.quick
 def test_released_commands_and_flags_are_accepted(released):
     now = interface.commands()
     for command, flags in released["commands"].items():
         assert set(flags) <= set(now[command]), command
+
+
+@pytest.mark.quick
+def test_released_parsers_return_the_same_fields():
     assert up.parse(["redis", "--dir=d", "--agent=smith", "--server=redis"]).agent == "smith"
     assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
     flags = "--seed 1 --messages 9 --json --server redis --keep k --report r --no-rooms"
@@ -74,6 +97,29 @@ def test_released_commands_and_flags_are_accepted(released):
     assert up_options.parse(["--bridge", *unattended]).webhook == ["ci=Look"]
 
 
+@pytest.mark.quick
+def test_released_settings_and_their_choices_exist():
+    assert set(read_interface("0.4")["settings"]) - set(interface.list_settings()) == set()
+
+
+def test_corral_toml_has_its_released_keys(reachable, capsys):
+    def is_known(table, key):
+        file = reachable / "corral.toml"
+        file.write_text(f"{table}\n{key} = 1\n")
+        up.main(["--check", "--config", str(file), "--dir", str(reachable / "state")])
+        return "no such setting" not in capsys.readouterr().err
+
+    settings = "\n".join(read_interface("0.4")["settings"])
+    of_agents = r"^(?:bridge\.agents|sources\.json\.sources)\.\*\.(?:runner\.)?(\w+)$"
+    agent_keys = set(re.findall(of_agents, settings, re.MULTILINE))
+    agent_keys -= {"stream", "outbox", "group", "consumer", "runner", "command"}
+    agent_keys |= {"preset", "model_url", "model", "system", "env", "env_files"}
+    top_keys = "demo synapse_database agents schedules webhooks bridge gateway synapse"
+    for table, keys in {"": top_keys.split(), "[agents.a]\ncommand = ['rev']": agent_keys}.items():
+        assert [key for key in (*keys, "mistyped") if not is_known(table, key)] == ["mistyped"]
+
+
+@pytest.mark.quick
 def test_a_parsed_entry_unpacks_into_the_released_ten_fields():
     parsed = domain.parse({b"content": b"yes", b"corral_approval": b"a1"}, domain.Limits(9, 9))
     assert (len(parsed), parsed.content, parsed.approval) == (10, b"yes", b"a1")
@@ -97,5 +143,21 @@ def test_an_old_path_gives_the_same_module_and_warns_its_importer():
     assert "<string>:2: DeprecationWarning: corral.local.servers.Login has moved" in warned
 
 
+@pytest.mark.parametrize("module", MODULES)
+def test_a_released_module_runs_as_a_program(module):
+    assert python("-P", "-m", f"corral.{module}", "--help").stdout.lower().startswith("usage: ")
+
+
+@pytest.mark.quick
+def test_released_scripts_keep_their_paths():
+    folder = ROOT / "python/corral/local"
+    assert [name for name in SCRIPTS if not (folder / name).is_file()] == []
+    # Saved commands have -IS, with which a script cannot import the package.
+    assert python("-IS", folder / "agents/uppercase.py").stdout == "HI"
+    flags = python("-IS", folder / "agents/chat.py", "--help").stdout.split()
+    assert {"--url", "--model", "--system"} <= set(flags)
+
+
+@pytest.mark.quick
 def test_an_old_path_runs_as_a_program():
     assert python("-m", "corral.local.scout").stdout == "HI"

@@ -134,18 +134,8 @@ def open_shells(release, folder):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("release", "from_backup"),
-    [
-        ("0.1", False),
-        pytest.param("0.1", True, marks=pytest.mark.full),
-        pytest.param("0.2", False, marks=pytest.mark.full),
-        pytest.param("0.2", True, marks=pytest.mark.full),
-        pytest.param("0.3", False, marks=pytest.mark.full),
-        pytest.param("0.3", True, marks=pytest.mark.full),
-    ],
-    indirect=["release"],
-)
+@pytest.mark.parametrize("from_backup", [False, True])
+@pytest.mark.parametrize("release", RELEASES, indirect=True)
 def test_open_work_finishes_and_finished_work_stays(release, reachable, from_backup):
     ready_to_start()
     base, old, new = open_shells(release, reachable)
@@ -194,7 +184,7 @@ async def approve(shell, question):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.2", "0.3"], indirect=True)
+@pytest.mark.parametrize("release", ["0.2", "0.3", "0.4"], indirect=True)
 def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
     ready_to_start()
     base, old, new = open_shells(release, reachable)

@@ -1,4 +1,4 @@
-"""Upgrade a running `corral up` of 0.3 and roll it back, by the steps in the manual."""
+"""Upgrade a release's running `corral up` and roll it back, by the steps in the manual."""
 
 import asyncio
 import json
@@ -13,8 +13,6 @@ from corral.local.servers.matrix_client import shown
 from tests.contract.compat.test_stores import ask, release  # noqa: F401
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.harness.bridge.homeserver import ready_to_start
-
-pytestmark = pytest.mark.full
 
 # The agent shouts. While the file `hold` exists, it does not finish.
 AGENT = ("sh", "-c", "touch started; while test -e hold; do sleep 0.1; done; tr a-z A-Z")
@@ -82,17 +80,24 @@ async def read_replies(shell):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.3"], indirect=True)
-def test_a_request_a_schedule_and_a_webhook_finish_and_the_backup_rolls_back(release, reachable):  # noqa: F811
+@pytest.mark.parametrize(
+    ("release", "version"), [("0.3", "0.3.0"), ("0.4", "0.4.0")], indirect=["release"]
+)
+def test_a_request_a_schedule_and_a_webhook_finish_and_the_backup_rolls_back(
+    release,  # noqa: F811
+    version,
+    reachable,
+):
     ready_to_start()
     new = Shell(reachable)
     old = Shell(reachable, new.env | {"PYTHONPATH": release})
-    assert "0.3.0" in old.run("--version").stdout
+    assert version in old.run("--version").stdout
     base, backup = old.deployment("--bridge"), reachable / "backup"
     with old.up(*FLAGS) as process:
         assert old.say("before") == "BEFORE"
         wait_for_requests(old, 1, "--state", "answered")
-        new.run("backup", "--dir", str(base), str(backup))
+        backing_up = new if version == "0.3.0" else old  # 0.3 cannot back up `corral up`
+        backing_up.run("backup", "--dir", str(base), str(backup))
         webhook = Webhook(base)
         asyncio.run(leave_work(old, webhook))
         wait_for_requests(old, 3, "--state", "queued")

@@ -1,0 +1,176 @@
+"""Folders, units and backups of 0.4's `corral up` work after the package is replaced in place.
+
+Saved commands hold paths into the package, so the release's files must be gone afterwards.
+"""
+
+import configparser
+import json
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from corral.local.servers import wait
+from corral.local.servers.supervisor import left_behind
+from tests.contract.compat.releases import extract_release
+from tests.contract.local.kit import WAIT_S, Shell
+from tests.contract.local.test_account import BOT, accept_chat, alice, ask, bot, server
+from tests.contract.local.test_chat_agent import completion, model_api
+from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
+from tests.lint.repository import ROOT
+
+__all__ = ["alice", "bot", "server"]  # fixtures
+
+COMMIT = "git -c user.name=test -c user.email=test@corral.test commit -q --allow-empty -m"
+CONFIG = """\
+# Written by a person.
+[bridge]
+allowed_senders = ["{person}"]
+homeserver_url = "{url}"
+
+[agents.coder]
+kind = "acp"
+command = ["{python}", "{folder}/python/corral/local/testing/acp_scripted.py", "{folder}"]
+env = ["WORD"]  # only the service has its value
+projects.shop.path = "shop"
+checkouts_max = 1
+account = "{bot}"
+account_password_file = "password"
+"""
+
+
+@pytest.fixture
+def shell(reachable):
+    """A shell in which 0.4 is installed. Its systemctl starts nothing."""
+    extract_release("0.4", reachable, "python/corral")
+    stub = reachable / "bin/systemctl"
+    stub.parent.mkdir()
+    stub.write_text("#!/bin/sh\nprintf '%s=inactive\\n' ActiveState SubState UnitFileState\n")
+    stub.chmod(0o755)
+    shell = Shell(reachable)
+    shell.env |= {
+        "PATH": f"{stub.parent}:{shell.env['PATH']}",
+        "PYTHONPATH": str(reachable / "python"),
+        "XDG_CONFIG_HOME": str(reachable / ".config"),
+    }
+    return shell
+
+
+def upgrade(shell):
+    package = shell.folder / "python/corral"
+    shutil.rmtree(package)
+    shutil.copytree(ROOT / "python/corral", package)
+
+
+@contextmanager
+def run_unit(shell):
+    """Run the installed unit's command with its variables, until it reports that it is ready."""
+    unit = configparser.ConfigParser(interpolation=None, strict=False)
+    unit.read_string((shell.folder / ".config/systemd/user/corral.service").read_text())
+    argv = shlex.split(unit["Service"]["ExecStart"])
+    pairs = shlex.split(Path(unit["Service"]["EnvironmentFile"]).read_text())
+    address = shell.folder / "notify"
+    env = dict(pair.split("=", 1) for pair in pairs) | {"NOTIFY_SOCKET": str(address)}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
+        manager.bind(str(address))
+        process = subprocess.Popen(argv, cwd="/", env=env, stdin=subprocess.DEVNULL)
+
+        def is_ready():
+            assert process.poll() is None
+            with suppress(BlockingIOError):
+                return b"READY=1" in manager.recv(4096)
+
+        try:
+            wait.until(is_ready, WAIT_S, "the service")
+            yield process
+        finally:
+            process.terminate()
+            process.wait()
+            address.unlink()
+
+
+def install_service(shell, url):
+    """Return the deployment's directory."""
+    folder = shell.folder
+    subprocess.run(["git", "init", "-q", folder / "shop"], check=True)
+    subprocess.run([*COMMIT.split(), "first"], cwd=folder / "shop", check=True)
+    (folder / "password").write_text(BOT_PASSWORD)
+    text = CONFIG.format(person=ALICE, bot=BOT, url=url, python=sys.executable, folder=folder)
+    (folder / "corral.toml").write_text(text)
+    with_word = Shell(folder, shell.env | {"WORD": 'a "b"'})
+    installed = with_word.run("service", "install", "--config", "corral.toml", status=1)
+    assert "service: installed" in installed.stderr
+    return shell.deployment("--config", "corral.toml")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("from_backup", [False, True])
+async def test_a_service_keeps_its_account_session_and_clone(
+    shell, server, bot, alice, from_backup
+):
+    base, backup = install_service(shell, server.url), str(shell.folder / "backup")
+    config = (shell.folder / "corral.toml").read_text()
+    with run_unit(shell) as process:
+        room = await accept_chat(alice)
+        await ask(alice, room, "!project shop remember this", "echo: remember this")
+        await ask(alice, room, f"sh {COMMIT} unpushed && echo committed", "committed")
+        if from_backup:
+            shell.run("backup", backup)
+        process.kill()
+    wait.until(lambda: not left_behind(str(base)), WAIT_S, "the release's processes to exit")
+    devices = {one["device_id"] for one in (await bot.call("GET", "/devices"))["devices"]}
+
+    upgrade(shell)
+    if from_backup:
+        shutil.rmtree(base)
+        shell.run("restore", "--dir", str(base), backup)
+    await alice.say(room, "meanwhile")
+    with run_unit(shell):
+        await alice.sees(room, BOT, "echo: meanwhile")
+        await ask(alice, room, "history", "remember this | sh git")
+        await ask(alice, room, "sh git log --format=%s | xargs", "unpushed first")
+        await ask(alice, room, "sh echo $WORD | rev", '"b" a')
+        assert shell.run("doctor").stdout.endswith(" 0 failed\n")
+        await ask(alice, room, "!new needs a second clone", "uncommitted or unpushed work")
+    assert {one["device_id"] for one in (await bot.call("GET", "/devices"))["devices"]} == devices
+    assert not alice.client.invited_rooms
+    (history,) = shell.folder.glob("session-*")
+    assert history.read_text().count("remember this") == 1
+
+    # The manual's last step, in a shell that lacks the agent's variable.
+    assert str(base) in shell.run("service", "install", status=1).stdout
+    assert 'WORD=a "b"' in shlex.split((base / "service.env").read_text())
+    assert (shell.folder / "corral.toml").read_text() == config
+
+
+@pytest.mark.parametrize("save", [[], ["--save"]], ids=["remembered", "saved"])
+def test_a_chat_agent_keeps_its_model_prompt_and_history(shell, save):
+    with model_api(lambda body: completion(body["model"])) as (url, requests):
+        with shell.up(*save, "--model-url", url, "--model", "small", "--system", "Rhyme."):
+            assert shell.say("before") == "small"
+        upgrade(shell)
+        with shell.up():
+            assert shell.say("after") == "small"
+    system, *history = requests[-1]
+    assert "Rhyme." in system
+    assert history == ["before", "small", "after"]
+
+
+def test_an_edited_sources_file_and_a_waiting_redis_entry_are_kept(shell):
+    base = shell.deployment()
+    with shell.up("redis"):
+        send = '. "$0" && "$1" -P -m corral.cowboy.main send scout chat --content stressed'
+        subprocess.run(["sh", "-c", send, base / "env", sys.executable], env=shell.env, check=True)
+    file = base / "config/scout/sources.json"
+    edited = json.loads(file.read_text())
+    edited["sources"]["chat"]["runner"] = {"kind": "exec", "command": [shutil.which("rev")]}
+    file.write_text(json.dumps(edited))
+    upgrade(shell)
+    with shell.up():
+        wait.until(lambda: "desserts" in shell.printed, WAIT_S, "the reply")
+    assert json.loads(file.read_text()) == edited
