@@ -1,9 +1,14 @@
 """The settings of ordinary accounts, their pacing, and finding their homeserver."""
 
-import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestServer
+from itertools import cycle
+from unittest.mock import AsyncMock, MagicMock
 
+import pytest
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestServer
+from yarl import URL
+
+from corral.bridge.account import discovery
 from corral.bridge.account.discovery import discover_homeserver
 from corral.bridge.matrix.pacing import Pacing
 from corral.bridge.settings import BridgeSettings
@@ -98,3 +103,37 @@ async def test_the_homeserver_is_found_through_well_known(base_url, found):
                 await discover_homeserver(name)
         else:
             assert await discover_homeserver(name) == found.format(origin=origin)
+
+
+@pytest.mark.parametrize(
+    ("server_name", "base_url", "is_accepted"),
+    [
+        ("hs.test", "https://matrix.hs.test", True),
+        ("hs.test", "http://matrix.hs.test", False),
+        ("hs.test", "http://hs.test", False),
+        ("hs.test", "http://localhost:8008", False),
+        ("localhost", "http://matrix.hs.test", False),
+        ("localhost", "http://localhost:8008", True),
+    ],
+)
+async def test_a_password_leaves_this_machine_only_over_https(
+    monkeypatch, server_name, base_url, is_accepted
+):
+    document = {"m.homeserver": {"base_url": base_url}, "versions": ["v1.11"]}
+    monkeypatch.setattr(discovery, "_fetch_json", AsyncMock(return_value=document))
+    if is_accepted:
+        assert await discover_homeserver(server_name) == base_url
+    else:
+        with pytest.raises(UnavailableError, match="without HTTPS"):
+            await discover_homeserver(server_name)
+
+
+async def test_discovery_neither_falls_back_to_http_nor_trusts_a_redirect_to_it(monkeypatch):
+    get = MagicMock()
+    redirected = get.return_value.__aenter__.return_value
+    redirected.configure_mock(status=200, history=(), url=URL("http://hs.test/"))
+    redirected.content.readany = AsyncMock(side_effect=cycle([b'{"versions": []}', b""]))
+    monkeypatch.setattr(ClientSession, "get", get)
+    with pytest.raises(UnavailableError):
+        await discover_homeserver("hs.test:8448")
+    assert [call.args[0].scheme for call in get.call_args_list] == ["https", "https"]

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from corral.bridge import approvals, ids
 from corral.bridge.approvals import Answered, Question, Unclear
-from corral.bridge.domain import ControlKind, Limits, State
-from corral.bridge.incoming import Incoming, Mention, NoticeKind, RoomNotice
+from corral.bridge.domain import ControlKind, Limits, Origin, Reason, State
+from corral.bridge.incoming import Incoming, Mention, NoticeKind, Refusal, RoomNotice
 from corral.bridge.ledger import admission_plan
 from corral.bridge.ledger.snapshot import LedgerSnapshot, OpenJob
 
@@ -86,7 +86,7 @@ def test_the_agent_gets_an_answer_without_its_code():
 # What the runner takes as approval, and which of these words are explicit.
 APPROVING = {"yes": True, "Yep!": True, "always": True, "1": True, "ok": False, "👍": False}
 PEOPLE, NAMES = st.sampled_from([ANN, BOB]), st.sampled_from("abc")
-ASK = st.tuples(st.just("ask"), NAMES, PEOPLE, st.sampled_from(["message", "schedule", "late"]))
+ASK = st.tuples(st.just("ask"), NAMES, PEOPLE, st.sampled_from(Origin))
 WAIT = st.tuples(st.just("wait"), st.sampled_from([0.5, 3.0]))
 NEW = st.tuples(st.just("new"), PEOPLE)
 WRITE = st.fixed_dictionaries(
@@ -123,6 +123,40 @@ def plan(jobs, item):
     return admission_plan.plan(Incoming("t", b"", (), (item,)), known, Limits())
 
 
+@pytest.mark.parametrize(
+    ("origin", "answers"), [("message", 1), ("late", 1), ("schedule", 0), ("webhook", 0)]
+)
+def test_a_bare_yes_answers_no_schedule_or_webhook(origin, answers):
+    jobs = {}
+    ask(jobs, "a", ANN, origin)
+    assert len(plan(jobs, message("yes")).controls) == answers
+
+
+YES = message("yes", reply_to="$qa1")
+
+
+@pytest.mark.parametrize(
+    ("items", "answers"),
+    [
+        ([YES], 1),
+        ([YES, replace(YES, event_id="$again")], 1),
+        ([Refusal(YES, Reason.SENDER_RATE_LIMITED)], 1),
+        ([Refusal(YES, Reason.SENDER_NOT_ALLOWED)], 0),
+        ([replace(YES, untrusted="unencrypted")], 0),
+        ([replace(YES, may_answer=False)], 0),
+        ([replace(YES, room_id="!other:x")], 0),
+        ([replace(YES, ghost="clerk")], 0),
+        ([replace(YES, age_s=60.0)], 0),
+        ([RoomNotice.in_reply(NoticeKind.NEW, message("!new")), YES], 0),
+    ],
+)
+def test_a_reply_approves_only_if_it_is_trusted_and_its_question_is_open(items, answers):
+    jobs = {}
+    ask(jobs, "a", ANN, "message")
+    kinds = [control.kind for item in items for control in plan(jobs, item).controls]
+    assert kinds.count(ControlKind.CONTINUATION) == answers
+
+
 def assert_points_at(job, said, own):
     assert (said.sender, said.untrusted, job.closing) == (job.sender, None, False)
     assert said.age_s <= job.asked_s
@@ -131,7 +165,7 @@ def assert_points_at(job, said, own):
         return
     assert APPROVING.get(said.text)
     assert [one.job_id for one in own] == [job.job_id]
-    assert job.origin != "schedule"
+    assert job.origin not in ("schedule", "webhook")
     assert not said.needs_mention
     assert said.thread_root in (None, job.event_id)
     assert job.input_generation == 1 or job.asked_s - said.age_s >= 2

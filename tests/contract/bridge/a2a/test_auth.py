@@ -25,7 +25,6 @@ def guarded(tmp_path_factory):
         yield peer
 
 
-@pytest.mark.quick
 async def test_401_is_not_a_missing_card(guarded, tmp_path):
     """One path is tried, and the answer says what is wrong."""
     async with agents(guarded.url) as client:
@@ -38,13 +37,13 @@ async def test_401_is_not_a_missing_card(guarded, tmp_path):
 
 
 @pytest.mark.quick
-async def test_rotated_token_needs_no_restart(guarded, tmp_path, caplog):
+async def test_rotated_token_needs_no_restart(guarded, tmp_path, caplog, capfd):
     caplog.set_level(logging.DEBUG)
     token = tmp_path / "token"
     token.write_text(RIGHT)
-    refused, accepted = submission("echo"), submission("echo")
     async with agents(guarded.url, token_file=token) as client:
         task = await start_task(client, "after 60 x")
+        refused, accepted = submission("echo"), submission("echo")
         token.write_text(WRONG)
         assert await client.send(refused) == AuthFailed("a2a_http_401")
         assert await client.get(AGENT, task.task_id) == AuthFailed("a2a_http_401")
@@ -54,9 +53,10 @@ async def test_rotated_token_needs_no_restart(guarded, tmp_path, caplog):
         assert await client.send(refused) == AuthFailed("a2a_token_unreadable")
         token.write_text(RIGHT)
         assert isinstance(await client.send(accepted), Task)
-    assert "secret" not in caplog.text
-    assert guarded.starts(refused.message_id) == 0
-    assert guarded.starts(accepted.message_id) == 1
+    assert "secret" not in caplog.text + "".join(capfd.readouterr())
+    executed = [entry.get("message_id") for entry in guarded.effects]
+    assert accepted.message_id in executed
+    assert refused.message_id not in executed
 
 
 async def test_token_that_would_be_two_headers_is_not_sent(guarded, tmp_path):
@@ -66,6 +66,7 @@ async def test_token_that_would_be_two_headers_is_not_sent(guarded, tmp_path):
         assert await client.card(AGENT) == AuthFailed("a2a_token_unreadable")
 
 
+@pytest.mark.quick
 async def test_the_user_header_is_escaped(client, peer):
     message = submission("echo", user="@ann:example.org\r\nX-Evil: 1")
     assert isinstance(await client.send(message), Task)
@@ -153,7 +154,7 @@ async def test_an_api_key_goes_into_the_declared_header(secret_file, version):
 
 @pytest.mark.quick
 @pytest.mark.parametrize(("version", "basic"), [("1.0", True), ("0.3", False)])
-async def test_an_oauth_token_is_cached_and_renewed(secret_file, version, basic, caplog):
+async def test_an_oauth_token_is_cached_and_renewed(secret_file, version, basic, caplog, capfd):
     caplog.set_level(logging.DEBUG)
     async with (
         secured_agent(SCHEMES[version], basic=basic) as (url, tokens, calls),
@@ -168,7 +169,7 @@ async def test_an_oauth_token_is_cached_and_renewed(secret_file, version, basic,
         secret_file.write_text(WRONG)
         assert await client.send(submission("hi")) == AuthFailed("a2a_oauth_refused")
     assert len(calls) == 3
-    assert "secret" not in caplog.text
+    assert "secret" not in caplog.text + "".join(capfd.readouterr())
 
 
 @pytest.mark.quick
@@ -182,7 +183,6 @@ async def test_a_card_cannot_send_the_client_secret_to_a_socket(secret_file, pro
     assert proxy.connections == 0
 
 
-@pytest.mark.quick
 async def test_the_cards_scopes_apply_with_a_configured_token_url(secret_file):
     async with secured_agent(SCHEMES["1.0"]) as (url, tokens, _):
         async with agents(url, oauth=OAuthClient("bridge", secret_file, f"{url}t")) as client:

@@ -9,7 +9,6 @@ from tests.contract.bridge.a2a.kit import AGENT, agents, serve_agent, start_task
 MISMATCHES = [("1.0", "0.3"), ("0.3", "1.0")]
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(("declared", "spoken"), MISMATCHES)
 async def test_card_says_another_version(tmp_path, declared, spoken):
     """The refusal proves that nothing ran, so the other version is tried, and remembered."""

@@ -20,12 +20,12 @@ HASTY = CallLimits(connect_s=0.2, total_s=60, answer_max_bytes=1 << 20)
 # ---- not sent --------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 async def test_a_refused_connection_is_not_sent(tmp_path):
     async with agents(f"unix:{tmp_path / 'none'}:/") as client:
         assert await client.send(submission("echo")) == NotSent("a2a_connect")
 
 
-@pytest.mark.quick
 async def test_calls_to_a_stopped_agent_are_not_sent(peer, tmp_path):
     """The card is cached, and then the agent stops."""
     place = tmp_path / "proxy"
@@ -96,7 +96,6 @@ async def test_a_failed_tls_handshake_sends_no_request(peer):
 # ---- possibly sent ---------------------------------------------------------------------------
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("after_bytes", [0, 1, 20, 200, 500])
 async def test_cut_within_the_request(proxied, proxy, peer, after_bytes):
     """After the first byte the outcome is unknown, so the message is not resent."""
@@ -144,6 +143,7 @@ async def test_cancel_has_the_same_evidence(proxied, proxy, peer):
     assert [effect["task_id"] for effect in canceled].count(task_id) == 1
 
 
+@pytest.mark.quick
 async def test_each_send_gets_a_new_connection_and_polls_share_one(proxied, proxy):
     """A server that closes an idle connection would make a send ambiguous."""
     before = proxy.connections

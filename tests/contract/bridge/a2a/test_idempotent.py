@@ -23,7 +23,6 @@ async def test_idempotency_needs_the_card_and_the_setting(peer, enabled, kept_s)
     assert card.idempotent_for_s == kept_s
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
 async def test_a_resent_message_returns_its_task(proxy, peer, version):
     message = submission("after 60 x")

@@ -25,8 +25,8 @@ from tests.contract.bridge.a2a.kit import (
 from tests.harness.a2a.peers import sdk_agent
 
 SERVERS = [
-    pytest.param(("1", False, None), id="1.x", marks=pytest.mark.quick),
-    pytest.param(("1", True, "0.3"), id="1.x as 0.3", marks=pytest.mark.quick),
+    pytest.param(("1", False, None), id="1.x"),
+    pytest.param(("1", True, "0.3"), id="1.x as 0.3"),
     pytest.param(("0.3", False, None), id="0.3"),
 ]
 
@@ -94,7 +94,7 @@ async def test_an_exception_in_the_agent_does_not_complete_the_task(client):
     """1.x fails the task. 0.3 leaves it as it was for ever: only the task's deadline ends it."""
     answer = await client.send(submission("crash"))
     if isinstance(answer, PossiblySent):
-        return
+        pytest.skip("the agent raised before it returned a task")
     card = await client.card(AGENT)
     if card.lists_tasks:
         ended = await wait_until_stopped(client, view(answer))

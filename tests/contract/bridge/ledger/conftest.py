@@ -11,6 +11,7 @@ from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
 from corral.local.servers.postgres import PostgresServer, find_postgres
 from tests.contract.bridge.ledger.bridge import Bridge
+from tests.contract.bridge.ledger.chat import Chat
 from tests.contract.bridge.ledger.kit import SMALL
 from tests.harness import postgres
 
@@ -87,3 +88,9 @@ async def admission(target: Target) -> AsyncIterator[LedgerAdmission]:
 async def bridge(one_target):
     async with Bridge(one_target) as running:
         yield running
+
+
+@pytest.fixture
+async def chat(one_target):
+    async with Chat(one_target).open() as opened:
+        yield opened

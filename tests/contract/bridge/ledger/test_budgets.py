@@ -51,6 +51,7 @@ async def test_an_agents_runs_are_limited_across_origins_and_restarts(one_target
         assert (await reasons(bridge, 4))[3] == "answered"
 
 
+@pytest.mark.quick
 async def test_a_sender_pays_for_their_schedules_and_a_webhook_for_itself(one_target):
     async with limited(one_target, Scope.SENDER, ANY, runs=1) as bridge:
         await admit(bridge, job("1", "reply 1", owner=ALICE), job("2", owner=ALICE))
@@ -90,6 +91,7 @@ async def test_one_owner_or_webhook_leaves_a_share_for_the_others(one_target):
         assert (await used(bridge))["share", f"scout {ALICE}"]["runs"] == 8
 
 
+@pytest.mark.quick
 async def test_a_waiting_message_is_refused_once_the_budget_is_used_up(one_target, monkeypatch):
     monkeypatch.setattr(
         OneTask, "view", lambda task, view=OneTask.view: replace(view(task), cost=1)

@@ -51,7 +51,6 @@ def next_send(agent, response, *, arrives):
     agent.send = send
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("times_out", [False, True])
 async def test_an_unchanged_status_is_no_new_question(bridge, times_out):
     agent = bridge.world.agent
@@ -88,7 +87,6 @@ async def test_a_refused_answer_gets_a_notice_and_another_chance(bridge):
     assert {"color: red", NOT_APPLIED} <= set(bridge.world.rooms.said())
 
 
-@pytest.mark.quick
 async def test_thirty_identical_questions_each_get_the_askers_answer(bridge):
     await bridge.receive(mention("a", text="quiz 30 x"))
     await bridge.answer("not mine", sender="@bob:example.org")

@@ -37,6 +37,7 @@ async def test_a_mention_is_answered(target: Target) -> None:
         assert row["attempts"] == 1
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("text", "end", "said"), [
     ("task 0.2 done", ("delivered", "answered"), "done"),
     ("fail", ("delivered", "task_failed"), f"FAILED {RETRY_OFFER}"),
@@ -63,6 +64,7 @@ async def test_an_unknown_ghost_is_denied(bridge: Bridge) -> None:
     assert await bridge.quiet() == [("denied", "agent_unknown")]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("reason", ["not_a_member", "room_encrypted", "message_too_old"])
 async def test_preflight_refuses_before_the_agent_is_called(bridge, reason):
     await bridge.stop()
@@ -193,6 +195,7 @@ async def test_an_unsent_control_ends_at_the_jobs_deadline(one_target: Target, w
         assert ("cancel", "dead", "refused") in await bridge.controls()
 
 
+@pytest.mark.quick
 async def test_nobody_answers_the_question(one_target: Target) -> None:
     async with Bridge(one_target, input_wait_timeout_s=0.5) as bridge:
         await bridge.receive(mention("a", text="ask color"))
@@ -200,6 +203,7 @@ async def test_nobody_answers_the_question(one_target: Target) -> None:
         assert len(bridge.world.agent.cancels) == 1
 
 
+@pytest.mark.quick
 async def test_the_tasks_deadline_ends_it(one_target: Target) -> None:
     async with Bridge(one_target, agent=AgentPolicy(task_timeout_s=0.3)) as bridge:
         await bridge.receive(mention("a", text="task 600 x"))
@@ -255,6 +259,7 @@ async def test_a_cancel_during_a_poll_skips_the_poll_delay(
     assert await bridge.quiet() == [("denied", "task_canceled")]
 
 
+@pytest.mark.quick
 async def test_the_room_keeps_its_order_and_others_go_on(bridge: Bridge) -> None:
     await bridge.receive(
         mention("a", text="task inf first"),
@@ -299,6 +304,7 @@ async def test_an_undeliverable_reply_ends_dead(
     assert await bridge.quiet() == [("dead", reason)]
 
 
+@pytest.mark.quick
 async def test_a_denied_mention_gets_one_notice(one_target: Target) -> None:
     async with Bridge(one_target, limits=Limits(room_queue_capacity=1)) as bridge:
         await bridge.receive(mention("a", text="task inf x"), mention("b"))
@@ -353,6 +359,7 @@ async def test_a_lost_answer_is_reconciled_where_that_is_enabled(one_target: Tar
         assert len(bridge.world.agent.sends) == 1
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("declared", [True, False])
 async def test_only_a_declared_and_enabled_target_is_sent_the_message_again(
     one_target: Target, declared: bool
@@ -369,6 +376,7 @@ async def test_only_a_declared_and_enabled_target_is_sent_the_message_again(
         assert len(agent.begun) == 1
 
 
+@pytest.mark.quick
 async def test_the_conversation_is_kept_for_each_room_and_ghost(bridge: Bridge) -> None:
     for name in ("a", "b"):
         await bridge.receive(mention(name, text="reply x"))

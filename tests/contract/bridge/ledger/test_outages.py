@@ -34,6 +34,7 @@ def faulty(monkeypatch: pytest.MonkeyPatch, faults: int) -> None:
     monkeypatch.setattr(Contents, "answer", answer)
 
 
+@pytest.mark.quick
 async def test_a_reply_survives_a_homeserver_outage_of_days(
     bridge: Bridge,
 ) -> None:
@@ -145,6 +146,7 @@ async def test_an_oversized_file_gets_a_notice_after_the_text(
     assert "the homeserver refused its upload" in notice
 
 
+@pytest.mark.quick
 async def test_a_possibly_sent_question_is_searched_for_after_half_a_day(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:

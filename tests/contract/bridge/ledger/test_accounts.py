@@ -1,0 +1,116 @@
+"""An ordinary account runs each message once, across outages and restores."""
+
+from unittest.mock import patch
+
+import pytest
+from aiohttp import web
+from mautrix.api import Method
+
+from corral.bridge.account.session import AccountError
+from corral.bridge.appservice.server import Intake
+from corral.bridge.errors import LedgerError
+from tests.contract.bridge.ledger.chat import SCOUT
+from tests.contract.bridge.ledger.kit import ALICE
+from tests.contract.bridge.ledger.stub_homeserver import refuse
+
+pytestmark = pytest.mark.quick
+
+
+@pytest.fixture
+def start(chat, tmp_path):
+    (tmp_path / "secret").write_text("a password")
+
+    async def start_account(credential="account_password_file", **settings):
+        scout = {"account": SCOUT, credential: tmp_path / "secret"}
+        await chat.start(scout=scout, allowed_senders=["@a*:example.org"], **settings)
+
+    return start_account
+
+
+async def ask(chat, word):
+    chat.add_message(f"@scout reply {word}")
+    await chat.wait_for_post(word)
+    await chat.wait_for_row("SELECT count(*) = count(terminal_at) FROM bridge_delegations")
+
+
+async def test_a_first_start_runs_no_history_and_accepts_no_transaction(chat, start):
+    old = chat.add_message("@scout reply old")
+    await start()
+    await chat.deliver(old, 404)
+    await ask(chat, "newest")
+    assert chat.prompts == ["reply newest"]
+
+
+async def test_the_whole_gap_is_read_after_an_outage_even_if_that_fails_at_first(chat, start):
+    await start()
+    await chat.stop()
+    for word in "abc":
+        for body in (f"@scout reply {word}", *["chatter"] * 5):
+            chat.add_message(body)
+    chat.server.responses["/messages"] = lambda: refuse(500, "M_UNKNOWN")
+    await start()
+    chat.server.responses.clear()
+    await ask(chat, "newest")
+    assert chat.prompts == ["reply a", "reply b", "reply c", "reply newest"]
+    assert chat.server.count_requests("/login") == 1
+
+
+async def test_the_position_moves_only_after_its_events_are_stored(chat, start):
+    await start()
+    with patch.object(Intake, "admit_events", side_effect=LedgerError("down")) as admit:
+        chat.add_message("@scout reply kept")
+        await chat.wait_for(lambda: admit.called, "a failed admission")
+    await ask(chat, "newest")
+    assert chat.prompts == ["reply kept", "reply newest"]
+
+
+async def test_messages_do_not_run_again_after_a_restore(chat, start):
+    await start()
+    backup = await chat.ledger.fetchrow("SELECT position, batches FROM bridge_accounts")
+    await ask(chat, "once")
+    caught_up = "SELECT position = $1 FROM bridge_accounts"
+    chat.add_message("a later batch, after the first was announced", SCOUT)
+    await chat.wait_for_row(caught_up, str(len(chat.server.events)))
+    await chat.stop()
+    await chat.ledger.execute(
+        "TRUNCATE bridge_delegations, bridge_seen, bridge_appservice_transactions CASCADE"
+    )
+    await chat.ledger.execute("UPDATE bridge_accounts SET position = $1, batches = $2", *backup)
+    await start()
+    assert await chat.wait_for_row("SELECT reason FROM bridge_delegations") == "message_too_old"
+    await ask(chat, "newest")
+    assert chat.prompts == ["reply once", "reply newest"]
+
+
+async def test_messages_from_before_the_invitation_do_not_run(chat, start):
+    await start()
+    chat.server.create_room("!new:example.org", ALICE)
+    for word, membership in (("before", "invite"), ("after", "join")):
+        chat.add_message(f"@scout reply {word}", room="!new:example.org")
+        chat.server.set_member("!new:example.org", SCOUT, membership)
+    await chat.wait_for_post("after", "!new:example.org")
+    assert chat.prompts == ["reply after"]
+
+
+@pytest.mark.parametrize("credential", ["account_password_file", "account_token_file"])
+async def test_another_users_credential_is_not_used(chat, start, credential):
+    chat.server.account = ALICE
+    await start(credential, unready="token_of_other_user")
+    assert chat.server.count_requests("/sync") == 0
+
+
+async def test_a_refused_password_is_not_tried_again(chat, start):
+    chat.server.responses["/login"] = lambda: refuse(403, "M_FORBIDDEN")
+    await start(unready="password_wrong")
+    with pytest.raises(AccountError, match="password_wrong"):
+        await chat.bridge._sessions["scout"].request(Method.GET, "sync")
+    assert chat.server.count_requests("/login") == 1
+
+
+async def test_the_password_does_not_follow_a_redirect(chat, start):
+    chat.server.responses["/login"] = lambda: web.Response(
+        status=307, headers={"Location": "/moved"}
+    )
+    await start(unready="first_sync")
+    await chat.wait_for(lambda: chat.server.count_requests("/login") > 1, "a second attempt")
+    assert chat.server.count_requests("/moved") == 0

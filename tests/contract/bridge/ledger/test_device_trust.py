@@ -1,0 +1,149 @@
+"""Which devices may talk to an agent in an encrypted room, and which can read its replies."""
+
+import contextlib
+
+import pytest
+from aiohttp import web
+from vodozemac import Account, GroupSession
+
+import corral.bridge.encryption.rooms  # noqa: F401  the service would import it inside the loop
+from corral.bridge.encryption import attachments, protocol
+from tests.contract.bridge.ledger.chat import CAROL, SCOUT, edit
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+from tests.unit.bridge.sample_events import reply, text
+
+pytestmark = pytest.mark.quick
+
+
+class Phone:
+    """A person's device. A `verified` one comes with a new cross-signing identity."""
+
+    def __init__(self, chat, user, name="PHONE", *, verified=True):
+        self.chat, self.user, self.name = chat, user, name
+        self.identity = protocol.Identity(user, name, Account(), Account(), Account())
+        self.identity.account.generate_fallback_key()
+        fallback = self.identity.unpublished_keys()["fallback_keys"]
+        chat.server.publish_device(self.identity.device_keys(cross_signed=verified), fallback)
+        for usage, key in self.identity.cross_signing_keys().items() if verified else ():
+            chat.server.keys[f"{usage}s"][user] = key
+        self._megolm = None
+
+    def encrypt(self, body, **content):
+        if self._megolm is None:
+            self._megolm, server = GroupSession(), self.chat.server
+            [scout] = protocol.parse_devices(server.keys, [SCOUT])
+            olm = protocol.start_session(self.identity, scout, server.keys)
+            key = protocol.room_key_event(ROOM, self._megolm)
+            sealed = protocol.encrypt_to_device(self.identity, olm, scout, key)
+            server.add(None, self.user, protocol.ENCRYPTED, sealed)
+        message = ROOM, "m.room.message", text(body, **content)
+        return protocol.encrypt_event(self.identity.device, self._megolm, *message)
+
+    async def send(self, ciphertext):
+        event = self.chat.server.add(ROOM, self.user, protocol.ENCRYPTED, ciphertext)
+        return await self.chat.deliver(event)
+
+    async def ask(self, body, **content):
+        return await self.chat.outcome(await self.send(self.encrypt(body, **content)))
+
+    def read(self):
+        """Return the contents of the agent's posts that this device can decrypt, by body."""
+        sessions, contents = [], {}
+        for event in self.chat.server.to_devices[self.user, self.name]:
+            message = protocol.OlmEvent(self.identity, event)
+            session, plaintext = message.decrypt(sessions)
+            sessions.append(session)
+            key = message.room_key(plaintext).session
+            for post in self.chat.find_posts("ciphertext"):
+                with contextlib.suppress(ValueError):
+                    content = protocol.decrypt_event(key, ROOM, post)["content"]
+                    contents[content["body"]] = content
+        return contents
+
+
+async def start(chat, room_settings=(), **settings):
+    await chat.start(encryption=True, encryption_key="k" * 32, **settings)
+    await chat.wait_for_row("SELECT published FROM bridge_devices")
+    content = {"algorithm": protocol.MEGOLM, **dict(room_settings)}
+    await chat.deliver(chat.server.set_state(ROOM, "m.room.encryption", **content))
+
+
+async def test_the_homeserver_sees_no_reply_or_file_and_a_replay_starts_nothing(chat):
+    alice = Phone(chat, ALICE)
+    await start(chat)
+    request = alice.encrypt("@scout artifacts 1 top secret")
+    assert await chat.outcome(await alice.send(request)) == "answered"
+    assert await chat.outcome(await alice.send(request)) is None
+    read, uploaded = alice.read(), chat.server.media["upload"]
+    assert "top secret" in read
+    assert "top secret" not in str(chat.server.events)
+    assert attachments.decrypt(uploaded, read["file-0"]["file"]) == b"data" != uploaded
+
+
+async def test_a_member_reads_only_the_replies_of_their_stay(chat):
+    alice, bob, carol = (Phone(chat, user) for user in (ALICE, BOB, CAROL))
+    chat.server.set_member(ROOM, CAROL, "invite")
+    await start(chat)
+    await alice.ask("@scout reply first")
+    chat.server.set_member(ROOM, CAROL)
+    await alice.ask("@scout reply second")
+    chat.server.set_member(ROOM, BOB, "ban")
+    await alice.ask("@scout reply third")
+    assert (list(bob.read()), list(carol.read())) == (["first", "second"], ["second", "third"])
+
+
+async def test_the_room_key_rotates_as_often_as_the_room_asks(chat):
+    alice = Phone(chat, ALICE)
+    await start(chat, {"rotation_period_msgs": 2})
+    await alice.ask("@scout artifacts 2 x")
+    first, second, third = (post["content"]["session_id"] for post in chat.find_posts("ciphertext"))
+    assert first == second != third
+
+
+async def test_plaintext_neither_approves_a_tool_nor_edits_a_message(chat):
+    alice = Phone(chat, ALICE)
+    await start(chat)
+    chatter = await alice.send(alice.encrypt("hello"))
+    await chat.write("*", **edit(chatter, "@scout reply edited"))
+    request = await alice.send(alice.encrypt("@scout ask x"))
+    question = await chat.wait_for_question()
+    assert await chat.outcome(await chat.react(question, "👍")) is None
+    assert await chat.ask("yes", **reply(question)) == "unencrypted"
+    await alice.ask("no", **reply(question))
+    assert await chat.outcome(request) == "answered"
+    assert chat.prompts == ["ask x", "no"]
+
+
+async def test_cross_signed_only_shuts_out_every_other_device(chat):
+    alice, unverified = Phone(chat, ALICE), Phone(chat, ALICE, "NEW", verified=False)
+    Phone(chat, BOB)
+    await start(chat, encryption_cross_signed_only=True)
+    assert await alice.ask("@scout reply first") == "answered"
+    assert await chat.ask("@scout reply x") == "unencrypted"
+    assert await unverified.ask("@scout reply x") == "device_unverified"
+    assert await unverified.ask("!new") == "device_unverified"
+    reset = Phone(chat, BOB, "RESET")
+    assert await reset.ask("@scout reply x") == "identity_changed"
+    assert await alice.ask("@scout reply second") == "answered"
+    assert {"first", "second"} <= alice.read().keys()
+    assert unverified.read() == reset.read() == {}
+
+
+async def test_a_room_whose_state_cannot_be_read_counts_as_encrypted(chat):
+    alice = Phone(chat, ALICE)
+    await start(chat, encryption_cross_signed_only=True)
+    chat.server.responses["/state/m.room.encryption"] = lambda: web.Response(status=404)
+    assert await chat.ask("@scout reply x") == "unencrypted"
+    await alice.send(alice.encrypt("@scout reply top secret"))
+    await chat.wait_for_row("SELECT 1 FROM bridge_delegations WHERE failures > 0")
+    assert chat.find_posts("top secret") == []
+
+
+async def test_a_restored_device_is_replaced(chat):
+    await start(chat)
+    await chat.stop()
+    restore = "UPDATE bridge_devices SET revision = revision - 1 RETURNING device_id"
+    old = await chat.ledger.fetchval(restore)
+    await start(chat)
+    await chat.wait_for(lambda: chat.server.count_requests(f"devices/{old}") > 2, "its deletion")
+    assert await chat.ledger.fetchval("SELECT device_id FROM bridge_devices") != old
