@@ -10,7 +10,7 @@ LOCAL, REMOTE = "@a:home.test", "@b:home.test.far.test"
 BOTH = [LOCAL, REMOTE]
 
 
-def policy(agent=(), upgraded=False, **settings):
+def policy(agent=(), upgraded=False, created=(), **settings):
     secrets = dict.fromkeys(("as_token", "hs_token", "database"), "x")
     agents = {"scout": {"url": "http://127.0.0.1/", **dict(agent)}}
     return BridgeSettings(
@@ -19,7 +19,7 @@ def policy(agent=(), upgraded=False, **settings):
         agents=agents,
         **secrets,
         **settings,
-    ).intake_policy(open_by_default=upgraded)
+    ).intake_policy(open_by_default=upgraded, created_users=created)
 
 
 @pytest.mark.parametrize(
@@ -60,3 +60,10 @@ def test_answers_to_questions_do_not_use_up_the_rate_limit():
     for answer in messages(LOCAL, 50):
         assert made.judge([answer], 0) == (answer,)
         made.refund(answer, 0)
+
+
+def test_a_created_user_who_is_no_longer_declared_can_neither_ask_nor_invite():
+    made = policy(created=[LOCAL, "@gone:home.test"], declared_users=["a"])
+    assert made.access_refusal(LOCAL, "!r", "scout") is None
+    assert made.access_refusal("@gone:home.test", "!r", "scout") == "sender_not_allowed"
+    assert not made.may_invite("@gone:home.test", "!r", "scout")

@@ -189,3 +189,22 @@ async def test_the_cards_scopes_apply_with_a_configured_token_url(secret_file):
             for _ in range(2):
                 assert (await client.send(submission("hi"))).text == "hi"
         assert len(tokens) == 1
+
+
+@pytest.mark.quick
+async def test_a_key_does_not_follow_a_redirect(secret_file):
+    posted = []
+
+    async def redirect(request):
+        if request.method == "GET":
+            return web.json_response({"name": "a", "url": "/rpc"} | SCHEMES["1.0"])
+        posted.append(request.path)
+        return web.Response(status=307, headers={"Location": "/moved"})
+
+    async with (
+        RawTestServer(redirect) as server,
+        agents(str(server.make_url("/")), api_key_file=secret_file) as client,
+    ):
+        await client.send(submission("hi"))
+        await client.watch(AGENT, "task", lambda _: None)
+    assert posted == ["/rpc", "/rpc"]

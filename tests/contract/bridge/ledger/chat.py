@@ -118,6 +118,11 @@ class Chat:
             assert response.status == status
         return event["event_id"]
 
+    async def call_hook(self, name, body, headers):
+        url = f"http://{LOOPBACK}:{self.bridge.settings.webhook_port}/hooks/{name}"
+        async with self.http.post(url, data=body, headers=headers) as response:
+            return response.status
+
     def add_message(self, body, sender=ALICE, room=ROOM, **content):
         return self.server.add(room, sender, "m.room.message", text(body, **content))
 
@@ -149,9 +154,9 @@ class Chat:
     async def wait_for(self, condition, what):
         return await until_true(condition, PATIENCE_S, what)
 
-    async def wait_for_question(self):
+    async def wait_for_question(self, number=1):
         query = "SELECT event_id FROM bridge_delegation_controls WHERE kind = 'question'"
-        return await self.wait_for_row(query)
+        return await self.wait_for_row(f"{query} AND input_generation = $1", number)
 
     async def wait_for_post(self, words, room=ROOM):
         return (await self.wait_for(lambda: self.find_posts(words, room), repr(words)))[0]

@@ -5,6 +5,8 @@ import pytest
 from corral.bridge import ports
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+from tests.contract.bridge.ledger.stub_homeserver import refuse
+from tests.harness.bridge.webhook_sender import sign
 
 pytestmark = pytest.mark.quick
 
@@ -12,11 +14,11 @@ REMOTE, OTHER = "@eve:elsewhere.test", "!other:example.org"
 
 
 async def test_by_default_only_local_people_use_and_invite_an_agent(chat):
-    chat.server.set_state(ROOM, "m.bridge", protocol={"id": "signal"})
+    chat.server.set_state(ROOM, "m.bridge", protocol={"id": "pager"})
     await chat.start()
     for body in ("@scout reply x", "!new", "!status", "!schedule in 2h x"):
         assert await chat.ask(body, REMOTE) == "sender_not_allowed"
-    assert await chat.ask("!new", "@signal_1:example.org") == "sender_not_allowed"
+    assert await chat.ask("!new", "@pager_1:example.org") == "sender_not_allowed"
     assert await chat.ask("@scout reply x", SCOUT) is None
     await chat.deliver(chat.server.set_member(OTHER, SCOUT, "invite", by=REMOTE))
     await chat.wait_for(lambda: not chat.server.members(OTHER, "invite"), "a decision")
@@ -116,3 +118,17 @@ async def test_only_allowed_files_from_the_homeserver_reach_the_agent(chat):
 async def test_a_process_that_only_works_acknowledges_no_transaction(chat):
     await chat.start(takes_transactions=False, unready="takes_no_transactions")
     assert await chat.outcome(await chat.deliver(chat.add_message("@scout x"), 503)) is None
+
+
+async def test_a_webhook_without_its_secret_accepts_nothing(chat, tmp_path):
+    hook = {"agent": "scout", "room": ROOM, "prompt": "reply x", "auth": "github"}
+    await chat.start(webhooks={"ci": hook | {"secret_file": tmp_path / "missing"}})
+    assert await chat.call_hook("ci", b"{}", sign("github", b"{}", "1", secret="")) == 503
+
+
+async def test_an_agent_does_not_join_a_room_in_order_to_reply(chat):
+    chat.server.create_room(OTHER, ALICE)
+    chat.server.responses["/send/"] = lambda: refuse(403, "M_FORBIDDEN")
+    await chat.start()
+    await chat.ask("@scout reply x", room=OTHER)
+    assert (chat.prompts, chat.server.members(OTHER)) == ([], [ALICE])

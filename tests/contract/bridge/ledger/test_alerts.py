@@ -5,9 +5,11 @@ from aiohttp import web
 
 from corral.bridge.appservice import room_notices
 from corral.bridge.faults import SQL
+from corral.bridge.webhooks import server as webhook_server
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.contract.bridge.ledger.stub_homeserver import refuse
+from tests.harness.bridge.webhook_sender import sign, write_secret
 
 pytestmark = pytest.mark.quick
 
@@ -69,3 +71,15 @@ async def test_there_is_no_heartbeat_while_the_operator_has_not_joined(chat):
     await chat.wait_for_post("Fault: disk", "!alerts:example.org")
     await chat.wait_for(lambda: chat.server.count_requests("m.room.name"), "the next check")
     assert chat.server.count_requests("/heartbeat") == 0
+
+
+async def test_a_failing_agent_and_a_lost_webhook_delivery_are_faults(chat, tmp_path, monkeypatch):
+    monkeypatch.setattr(webhook_server, "REPORT_EVERY_S", 0.02)
+    hook = {"agent": "scout", "room": BOB, "prompt": "x", "auth": "bearer"}
+    hook |= {"secret_file": write_secret(tmp_path)}
+    await chat.start(operator=DIRECT, webhooks={"ci": hook})
+    assert await chat.call_hook("ci", b"{}", sign("bearer", b"")) == 503  # Bob has no chat
+    for _ in range(3):
+        await chat.ask("@scout fail")
+    await chat.wait_for_post("Fault: agent scout", DIRECT)
+    await chat.wait_for_post("Fault: webhook ci", DIRECT)

@@ -3,7 +3,6 @@
 import pytest
 
 from corral.bridge import ports
-from corral.local.servers.ports import LOOPBACK
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.harness.bridge.webhook_sender import sign, write_secret
@@ -38,9 +37,7 @@ async def test_a_bare_yes_does_not_approve_a_webhooks_tool(chat, tmp_path):
     hook |= {"auth": "bearer", "secret_file": write_secret(tmp_path)}
     await chat.start(webhooks={"ci": hook})
     await chat.ask("reply private", room=DIRECT)
-    url = f"http://{LOOPBACK}:{chat.bridge.settings.webhook_port}/hooks/ci"
-    async with chat.http.post(url, data=b"yes", headers=sign("bearer", b"", "1")) as response:
-        assert response.status == 202
+    assert await chat.call_hook("ci", b"yes", sign("bearer", b"", "1")) == 202
     question = await chat.wait_for_question()
     assert chat.agent.sends[1].context_id is None  # the payload stays out of Alice's conversation
     assert await chat.ask("yes", room=DIRECT) == "answer_unclear"
@@ -121,3 +118,34 @@ async def test_the_agent_learns_who_is_an_admin_and_which_room_is_a_group(chat):
     assert [sent.chat.admin for sent in chat.agent.sends] == [True, False, False, False]
     assert [sent.chat.group for sent in chat.agent.sends] == [True, True, False, True]
     assert [sent.user for sent in chat.agent.sends] == [ALICE, BOB, ALICE, BOB]
+
+
+async def test_a_repeated_yes_that_arrives_late_does_not_approve_the_next_question(chat):
+    await chat.start()
+    await chat.write("quiz 2 x", room=DIRECT)
+    await chat.wait_for_question()
+    await chat.write("yes", room=DIRECT)
+    await chat.wait_for_question(2)
+    repeated = chat.add_message("yes", room=DIRECT)
+    repeated["origin_server_ts"] = chat.find_posts("which one?", DIRECT)[1]["origin_server_ts"] + 1
+    await chat.ledger.execute("UPDATE bridge_delegation_controls SET prepared_at = '2020-01-01'")
+    await chat.deliver(repeated)
+    await chat.wait_for_row("SELECT 1 FROM bridge_delegation_controls WHERE error_code = 'stale'")
+    assert chat.prompts == ["quiz 2 x", "yes"]
+
+
+async def test_a_question_ends_when_its_asker_leaves(chat):
+    await chat.start()
+    request = chat.add_message("@scout ask x")
+    chat.server.set_member(ROOM, ALICE, "leave")
+    assert await chat.outcome(await chat.deliver(request)) == "asker_gone"
+    assert chat.agent.cancels == ["task-1"]
+
+
+async def test_a_questions_file_is_posted_before_the_question(chat):
+    await chat.start()
+    await chat.write("@scout show x")
+    await chat.wait_for_question()
+    *_, file, question = chat.server.timeline(ROOM)
+    assert file["content"]["body"] == "diff"
+    assert "which one?" in question["content"]["body"]

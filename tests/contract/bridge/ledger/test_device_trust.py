@@ -7,7 +7,8 @@ from aiohttp import web
 from vodozemac import Account, GroupSession
 
 import corral.bridge.encryption.rooms  # noqa: F401  the service would import it inside the loop
-from corral.bridge.encryption import attachments, protocol
+from corral.bridge import ids
+from corral.bridge.encryption import attachments, outbound, protocol
 from tests.contract.bridge.ledger.chat import CAROL, SCOUT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import reply, text
@@ -114,6 +115,17 @@ async def test_plaintext_neither_approves_a_tool_nor_edits_a_message(chat):
     assert chat.prompts == ["ask x", "no"]
 
 
+async def test_the_ledger_cannot_confirm_a_guess_at_an_encrypted_answer(chat):
+    alice = Phone(chat, ALICE)
+    await start(chat)
+    await alice.send(alice.encrypt("@scout ask x"))
+    answer = await alice.send(alice.encrypt("no", **reply(await chat.wait_for_question())))
+    stored = "SELECT fingerprint FROM bridge_delegation_controls WHERE kind = 'continuation'"
+    assert await chat.wait_for_row(stored) != ids.fingerprint(
+        "continuation", answer, ALICE, 1, "no"
+    )
+
+
 async def test_cross_signed_only_shuts_out_every_other_device(chat):
     alice, unverified = Phone(chat, ALICE), Phone(chat, ALICE, "NEW", verified=False)
     Phone(chat, BOB)
@@ -147,3 +159,20 @@ async def test_a_restored_device_is_replaced(chat):
     await start(chat)
     await chat.wait_for(lambda: chat.server.count_requests(f"devices/{old}") > 2, "its deletion")
     assert await chat.ledger.fetchval("SELECT device_id FROM bridge_devices") != old
+
+
+async def test_a_missed_room_key_is_sent_later_only_to_a_trusted_device(chat, monkeypatch):
+    monkeypatch.setattr(outbound, "RESEND_FIRST_S", 0.02)
+    alice = Phone(chat, ALICE)
+    await start(chat, encryption_cross_signed_only=True)
+    await alice.ask("@scout reply missed")
+    bob, unverified = Phone(chat, BOB), Phone(chat, BOB, "NEW", verified=False)
+    assert "missed" in await chat.wait_for(bob.read, "the room key")
+    assert unverified.read() == {}
+
+
+async def test_what_the_agent_or_the_asker_cannot_read_is_recorded(chat):
+    alice = Phone(chat, ALICE)
+    await start(chat)
+    assert await chat.outcome(await alice.send({"ciphertext": "damaged"})) == "undecryptable"
+    assert await chat.ask("@scout reply x", BOB) == "reply_unreadable"

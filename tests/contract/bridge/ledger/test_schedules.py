@@ -332,3 +332,25 @@ async def test_an_agent_schedules_only_for_the_person_who_asked(bridge):
     assert "only in reply to a person" in (await notices(bridge))[0]
     stored = await admin.list_schedules(bridge.pool)
     assert sorted((row["owner"], row["room_id"]) for row in stored) == [(ALICE, ROOM), (BOB, ROOM)]
+
+
+@pytest.mark.quick
+async def test_a_schedule_is_out_of_reach_of_other_rooms_agents_and_unprompted_runs(bridge):
+    name = (await command(bridge, "!schedule in 1h x")).split("`")[1]
+    requests = [{"remove": name}]
+
+    async def reply(_):
+        data = json.dumps({SCHEDULE_KEY: requests}).encode()
+        return ports.Reply("Sure.", "c", (ports.Artifact("a", "", data=data, structured=True),))
+
+    bridge.world.agent.send = reply
+    await bridge.receive(mention("a", room="!other"), mention("b", ghost="other"))
+    await bridge.quiet(2)
+    requests.append({"when": "every 1h", "prompt": "multiply"})
+    for origin in (Origin.SCHEDULE, Origin.WEBHOOK, Origin.LATE):
+        await admit(bridge, job("1", "x", origin=origin, owner=ALICE))
+    await bridge.quiet(5)
+    assert "no schedule" in await command(bridge, "!unschedule all", sender=BOB)
+    await bridge.pool.execute("UPDATE bridge_schedules SET source = 'config'")
+    assert "can only be paused" in await command(bridge, f"!unschedule {name}")
+    assert [row["schedule_id"] for row in await admin.list_schedules(bridge.pool)] == [name]

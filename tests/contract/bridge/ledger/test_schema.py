@@ -53,6 +53,7 @@ async def test_a_ledger_of_a_later_release_is_used_if_it_allows_that(
         await migrate(fresh)
 
 
+@pytest.mark.quick
 async def test_an_edited_migration_and_foreign_tables_are_refused(fresh: Any) -> None:
     await fresh.execute("CREATE TABLE bridge_delegations (x int)")
     with pytest.raises(ForeignDatabaseError, match="no history"):
@@ -111,6 +112,7 @@ async def test_the_database_refuses_what_must_not_be(ended: Any, change: str) ->
     await ended.execute("UPDATE bridge_delegations SET generation = generation + 1")
 
 
+@pytest.mark.quick
 async def test_evidence_is_kept_as_long_as_it_must(one_target: Target) -> None:
     async with Bridge(one_target) as bridge:
         for n, text in enumerate(["reply x", "lost x", "fail", "reject"]):

@@ -298,6 +298,14 @@ async def test_the_operator_lets_a_failed_delivery_run_once_more(one_target, exp
             await webhooks.allow_redelivery(sender.bridge.pool, "ci", "1", "root")
 
 
+@pytest.mark.quick
+async def test_a_delivery_that_still_runs_cannot_be_allowed_again(one_target):
+    async with listening(one_target, "standard", prompt="task inf x") as sender:
+        await sender.send(b"{}", "1")
+        with pytest.raises(UsageError, match="has not ended"):
+            await webhooks.allow_redelivery(sender.bridge.pool, "ci", "1", "root")
+
+
 async def test_a_storm_stops_at_the_cost_limit_and_can_be_redelivered(one_target, monkeypatch):
     monkeypatch.setattr(
         OneTask, "view", lambda task, view=OneTask.view: replace(view(task), cost=0.25)

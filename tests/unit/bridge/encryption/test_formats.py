@@ -3,11 +3,14 @@
 import contextlib
 import copy
 import json
+from dataclasses import replace
 
 import pytest
 from vodozemac import Account, GroupSession
 
 from corral.bridge.encryption import attachments, protocol
+from corral.bridge.encryption.outbound import OutboundSession
+from corral.bridge.encryption.store import DeviceState
 
 JUNK = (None, True, 1.0, -1, "", "\0", "\ud800", "A" * 43, [], [[]], {}, {"a": 1})
 
@@ -106,3 +109,25 @@ def test_a_damaged_attachment_is_refused():
     for other in damaged(file):
         with contextlib.suppress(ValueError):
             assert len(attachments.decrypt(data, other)) == len(data)
+
+
+def test_each_attachment_has_a_key_of_its_own():
+    assert attachments.encrypt(b"x")[1]["key"] != attachments.encrypt(b"x")[1]["key"]
+
+
+@pytest.mark.parametrize("foreign", [None, "master_key", "self_signing_key"])
+def test_cross_signing_needs_every_link_from_the_master_key(foreign):
+    response = {"device_keys": {"@bob:x": {"D": BOB.device_keys(cross_signed=True)}}}
+    for name in ("master_key", "self_signing_key"):
+        owner = identity("@bob:x") if name == foreign else BOB
+        response[f"{name}s"] = {"@bob:x": owner.cross_signing_keys()[name]}
+    assert protocol.is_cross_signed(response, BOB.device) is (foreign is None)
+
+
+def test_a_room_key_rotates_after_a_week_or_a_restore_whatever_the_room_asks():
+    state = DeviceState(ALICE, 1, revision=2, resets=0, published=True, sync_position=None)
+    session = OutboundSession(state, {"rotation_period_ms": 10**15})
+    assert session.rotation_reason(state, set()) is None
+    assert session.rotation_reason(replace(state, revision=1), set()) == "olm_reset"
+    session.created_s -= 7 * 86_400
+    assert session.rotation_reason(state, set()) == "age"
