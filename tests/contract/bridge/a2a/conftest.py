@@ -1,4 +1,4 @@
-"""Fixtures: one scriptable agent per module, reached directly or through a proxy."""
+"""Fixtures: one scriptable agent, reached directly or through a proxy."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.harness.a2a.peers import scripted_agent
 from tests.harness.fault_proxy import FaultProxy, Place
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def peer():
     """Speaks both versions; its card says 1.0."""
     with scripted_agent() as running:

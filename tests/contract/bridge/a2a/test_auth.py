@@ -36,7 +36,6 @@ async def test_401_is_not_a_missing_card(guarded, tmp_path):
         assert isinstance(await client.card(AGENT), Card)
 
 
-@pytest.mark.quick
 async def test_rotated_token_needs_no_restart(guarded, tmp_path, caplog, capfd):
     caplog.set_level(logging.DEBUG)
     token = tmp_path / "token"
@@ -54,9 +53,8 @@ async def test_rotated_token_needs_no_restart(guarded, tmp_path, caplog, capfd):
         token.write_text(RIGHT)
         assert isinstance(await client.send(accepted), Task)
     assert "secret" not in caplog.text + "".join(capfd.readouterr())
-    executed = [entry.get("message_id") for entry in guarded.effects]
-    assert accepted.message_id in executed
-    assert refused.message_id not in executed
+    assert guarded.starts(accepted.message_id) == 1
+    assert guarded.starts(refused.message_id) == 0
 
 
 async def test_token_that_would_be_two_headers_is_not_sent(guarded, tmp_path):

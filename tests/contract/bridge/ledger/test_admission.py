@@ -79,7 +79,6 @@ async def test_leased_and_delayed_jobs_count(admission: LedgerAdmission, sql: An
     assert await admission.admit(incoming("2", mention("c"))) == Committed(denied=1)
 
 
-@pytest.mark.quick
 async def test_the_exact_bytes_again_are_a_replay(admission: LedgerAdmission, sql: Any) -> None:
     first = incoming("1", mention("a"))
     await admission.admit(first)

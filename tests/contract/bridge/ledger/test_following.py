@@ -200,7 +200,6 @@ async def test_a_direct_reply_commits_with_its_answer(one_target):
         assert tuple(row) == ("color: blue", True)
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(("code", "reason", "polls"), [
     ("a2a_http_500", "task_unreachable", 5), ("a2a_answer_too_large", "result_too_large", 1),
 ])  # fmt: skip

@@ -37,7 +37,6 @@ async def test_a_mention_is_answered(target: Target) -> None:
         assert row["attempts"] == 1
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(("text", "end", "said"), [
     ("task 0.2 done", ("delivered", "answered"), "done"),
     ("fail", ("delivered", "task_failed"), f"FAILED {RETRY_OFFER}"),
@@ -45,7 +44,7 @@ async def test_a_mention_is_answered(target: Target) -> None:
     ("auth", ("denied", "auth_required"), "NOTICE auth_required"),
     ("refuse", ("denied", "agent_refused"), "NOTICE agent_refused"),
     ("lost x", ("ambiguous", "call_uncertain"), "NOTICE call_uncertain"),
-    ("down 2 up", ("delivered", "answered"), "up"),
+    pytest.param("down 2 up", ("delivered", "answered"), "up", marks=pytest.mark.quick),
     ("unauthorized 7 up", ("delivered", "answered"), "up"),
     ("down 5 up", ("dead", "agent_unreachable"), "NOTICE agent_unreachable"),
     ("reply a|b|c", ("delivered", "answered"), "a"),
@@ -203,7 +202,6 @@ async def test_nobody_answers_the_question(one_target: Target) -> None:
         assert len(bridge.world.agent.cancels) == 1
 
 
-@pytest.mark.quick
 async def test_the_tasks_deadline_ends_it(one_target: Target) -> None:
     async with Bridge(one_target, agent=AgentPolicy(task_timeout_s=0.3)) as bridge:
         await bridge.receive(mention("a", text="task 600 x"))

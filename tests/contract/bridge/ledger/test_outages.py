@@ -146,7 +146,6 @@ async def test_an_oversized_file_gets_a_notice_after_the_text(
     assert "the homeserver refused its upload" in notice
 
 
-@pytest.mark.quick
 async def test_a_possibly_sent_question_is_searched_for_after_half_a_day(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -310,7 +310,6 @@ async def test_only_schedules_that_stopped_a_month_ago_are_purged(bridge):
     assert {row["schedule_id"] for row in kept} == {declared, recent, active}
 
 
-@pytest.mark.quick
 async def test_an_agent_schedules_only_for_the_person_who_asked(bridge):
     others = (await command(bridge, "!schedule in 1h x", sender=BOB)).split("`")[1]
     wanted = {"when": "every 1h", "prompt": "!mode ```yolo", "room": "!other", "owner": BOB}

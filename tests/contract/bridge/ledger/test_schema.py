@@ -53,7 +53,6 @@ async def test_a_ledger_of_a_later_release_is_used_if_it_allows_that(
         await migrate(fresh)
 
 
-@pytest.mark.quick
 async def test_an_edited_migration_and_foreign_tables_are_refused(fresh: Any) -> None:
     await fresh.execute("CREATE TABLE bridge_delegations (x int)")
     with pytest.raises(ForeignDatabaseError, match="no history"):

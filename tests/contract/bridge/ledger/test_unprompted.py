@@ -62,7 +62,6 @@ async def test_without_an_owner_a_question_is_denied(bridge):
     assert len(bridge.world.agent.cancels) == 1
 
 
-@pytest.mark.quick
 async def test_a_quiet_job_posts_only_a_report(one_target):
     async with Bridge(one_target, placeholder_after_s=0) as bridge:
         replies = QUIET_REPLY, f"{QUIET_REPLY} except the disk"

@@ -9,6 +9,7 @@ from corral.bridge.appservice.events import Invite
 from corral.bridge.appservice.invites import CONCURRENCY, InviteHandler
 from corral.bridge.limits import AllowList, Policy, Rate
 from corral.bridge.ports import AuthFailed, Forbidden, Joined, JoinResult, Limited, Unreachable
+from corral.core.backoff import Backoff
 from corral.local.servers import wait
 
 FREE = Rate(0, 1)
@@ -52,7 +53,8 @@ class Host:
 
 
 @pytest.fixture
-def host() -> Host:
+def host(monkeypatch: pytest.MonkeyPatch) -> Host:
+    monkeypatch.setattr(Backoff, "next_s", lambda _: 0.001)
     return Host()
 
 
