@@ -147,3 +147,8 @@ def test_matrix_ids_differ_by_ghost_stage_slot_and_job() -> None:
         for ghost in ("one", "two")
     }
     assert len(made) == len(Stage) * 3 * 2 * 2
+
+
+def test_a_quiet_reply_has_no_other_words():
+    assert domain.is_quiet_reply("**NOTHING_TO_REPORT.**\n")
+    assert not domain.is_quiet_reply("NOTHING_TO_REPORT, except that the disk is full")
