@@ -43,6 +43,7 @@ async def link(tmp_path, blockbuster):
 
 async def fetch(url, method="GET", **headers):
     async with aiohttp.request(method, url, headers=headers) as response:
+        await response.read()
         return response
 
 
@@ -73,7 +74,8 @@ async def test_the_page_keeps_its_token_from_caches_and_other_sites(link):
 
 async def test_an_id_cannot_be_an_option_of_a_command(link):
     url = link.with_path("/api/timeline").with_query(id="--help")
-    assert (await fetch(url, Authorization=f"Bearer {link.query['token']}")).status == 400
+    response = await fetch(url, Authorization=f"Bearer {link.query['token']}")
+    assert "that is not the id of a message" in await response.text()
 
 
 async def test_each_start_has_a_new_token_and_listens_only_on_loopback(link, tmp_path):

@@ -1,5 +1,7 @@
 """A wake never answers a dialog, submits a draft, cuts off a turn or enters a password."""
 
+from dataclasses import replace
+
 import pytest
 
 from corral.tamq.terminal.base import Outcome
@@ -17,6 +19,13 @@ def test_a_change_in_the_session_prevents_enter(event, looks):
     injection = inject(agent)
     assert injection.outcome is not Outcome.INJECTED
     assert (injection.enters, agent.pasted) == (0, 1 if looks else 0)
+
+
+def test_a_body_cannot_press_keys():
+    controls = "".join(map(chr, [*range(0x20), *range(0x7F, 0xA0)]))
+    agent = Agent([])
+    inject(agent, replace(WAKE, body=controls))
+    assert set(agent.submitted[0]) & set(controls) == {"\t", "\n"}
 
 
 def test_an_ignored_enter_is_no_delivery():

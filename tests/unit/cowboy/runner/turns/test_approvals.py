@@ -1,11 +1,13 @@
 """A tool runs only after its asker has typed a plain yes to that very question, in time."""
 
+import asyncio
 import math
 
 import pytest
 
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment
+from corral.cowboy.runner.acp.approvals import Permission, list_options
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, Kill
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.world import WAIT_S, shell
@@ -85,6 +87,13 @@ async def test_always_must_be_typed_and_never_leaves_a_plan(runner):
         await runner.answer(await runner.run(ASK), answer)
     await runner.answer(await runner.run("ask switch_mode plan"), "always")
     assert runner.decisions == ["allow_once", "allow_always"]
+
+
+async def test_yes_chooses_none_of_several_options():
+    offered = [{"optionId": name, "kind": "allow_once"} for name in ("staging", "production")]
+    permission = Permission({}, asyncio.Future(), list_options(offered))
+    assert permission.answer(b"yes", "scout") == "Please choose one of the options."
+    assert not permission.allowed.done()
 
 
 async def test_a_transcript_never_approves(runner):

@@ -43,7 +43,9 @@ async def test_a_file_that_another_conversation_overwrote_is_not_sent(shared, to
     assert await list_sent(shared, f"sh printf ada >report\n{tool}\n{LINK}") == [b"ada"]
     await pass_tick()
     await shared.say("sh printf bob >new; touch -r report new; cp -p new report", session="bobs")
+    await pass_tick()
     assert await list_sent(shared, LINK) == []
+    assert await list_sent(shared, LINK, session="bobs") == [b"bob"]
     assert "report was not sent" in await shared.say(LINK)
 
 
@@ -58,6 +60,11 @@ async def test_only_a_successful_file_tool_of_this_session_makes_a_file_its_own(
         assert await list_sent(shared, f"{step}\n{LINK}") == []
     assert await list_sent(shared, f"tool read report\n{LINK}") == [b"old"]
     assert await list_sent(shared, f"/clear {LINK}") == []
+
+
+async def test_background_work_does_not_make_older_files_its_own(shared, tmp_path):
+    await shared.start(working_directory=str(tmp_path), late_output=True)
+    assert await list_sent(shared, f"sh sleep 60 >/dev/null 2>&1 &\n{LINK}") == []
 
 
 async def test_hidden_files_hard_links_and_other_channels_are_never_sent(shared):

@@ -28,7 +28,7 @@ async def test_only_permitted_modes_last(runner):
 async def test_a_choice_ends_with_the_operators_permission(runner):
     await runner.start(modes=["yolo"])
     assert "is now" in await runner.say("!mode yolo")
-    await runner.start(mode="plan")
+    await runner.start(mode="plan", modes=["default"])
     assert "no longer available" in await runner.say("hello")
     assert await read_mode(runner) == "plan"
 
