@@ -20,24 +20,29 @@ WORK = {
 }
 
 
+def run_script(script, home):
+    environment = {"PATH": os.environ["PATH"], "HOME": str(home)}
+    subprocess.run(["/bin/sh", "-c", script], cwd=home, env=environment, check=True)
+
+
 @pytest.fixture
-def source(tmp_path):
-    script = f"git init -q shop && cd shop && touch file && git add file && {COMMIT}"
-    environment = {"PATH": os.environ["PATH"]}
-    subprocess.run(["/bin/sh", "-c", script], cwd=tmp_path, env=environment, check=True)
+async def source(runner, tmp_path):
+    """The runner's default project, with room for one clone."""
+    run_script(f"git init -q shop && cd shop && touch file && git add file && {COMMIT}", tmp_path)
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/sync").write_text("#!/bin/sh\n")  # the real one waits for every other test
     (tmp_path / "bin/sync").chmod(0o755)
+    projects = {"shop": {"path": str(tmp_path / "shop")}}
+    await runner.start(projects=projects, default_project="shop", checkouts_max=1)
     return tmp_path / "shop"
 
 
 @pytest.fixture
 async def clone(runner, source):
-    """The first conversation's clone. There is no room for a second one."""
-    await runner.start(
-        projects={"shop": {"path": str(source)}}, default_project="shop", checkouts_max=1
-    )
-    return Path(await runner.say("show cwd"))
+    """The first conversation's clone."""
+    directory = Path(await runner.say("show cwd"))
+    assert directory != source
+    return directory
 
 
 async def check_kept(runner, clone):
@@ -47,8 +52,9 @@ async def check_kept(runner, clone):
 
 
 @pytest.mark.parametrize("kind", WORK)
-async def test_a_clone_with_work_is_kept(runner, clone, kind):
-    assert await runner.say(f"sh {WORK[kind]} && echo ok") == "ok"
+async def test_a_clone_with_work_is_kept(runner, source, kind):
+    clone = runner.channels / "checkouts-scout/a2a/shop-earlier"
+    run_script(f"git clone -q {source} {clone} && cd {clone} && {WORK[kind]}", runner.folder)
     await check_kept(runner, clone)
 
 
@@ -59,7 +65,7 @@ async def test_a_clone_with_an_open_question_is_kept(runner, clone):
 
 
 async def test_work_that_the_agent_saves_at_its_exit_is_kept(runner, clone):
-    await runner.say("at-exit touch new")
+    await runner.say(f"at-exit {COMMIT}")
     await check_kept(runner, clone)
 
 
