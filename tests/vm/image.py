@@ -21,6 +21,7 @@ from tests.vm.cache import locked, used
 from tests.vm.cpio import Archive
 from tests.vm.debian import Release, VmError
 from tests.vm.kernel import unpack
+from tests.vm.network import local_hosts
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -132,6 +133,7 @@ def _build(folder: Path, release: Release, say: SAY) -> None:
     say(f"building the image of the test machine (Debian {release.name}) …")
     _install_packages(tree, release)
     say(f"  packages after {time.monotonic() - began:.0f} s")
+    _set_nixos_defaults(tree)
     python = python_version(tree)
     copy_interpreter(tree, work / "python")
     make_environment(tree, PREFIX, REQUIREMENTS)
@@ -161,6 +163,14 @@ def _install_packages(tree: Path, release: Release) -> None:
     step([*argv, release.name, str(tree), "-"], stdin="".join(f"{s}\n" for s in release.sources))
 
 
+def _set_nixos_defaults(tree: Path) -> None:
+    """Use NixOS's locale, which decides the sort order, and its /bin/sh."""
+    step(["chroot", tree, "localedef", "-i", "en_US", "-f", "UTF-8", "en_US.UTF-8"])
+    (tree / "etc/locale.conf").write_text("LANG=en_US.UTF-8\n", encoding="ascii")
+    (tree / "usr/bin/sh").unlink()
+    (tree / "usr/bin/sh").symlink_to("bash")
+
+
 def _configure(tree: Path) -> None:
     system = tree / "etc/systemd/system"
     for unit in listed("masked"):
@@ -175,6 +185,7 @@ def _configure(tree: Path) -> None:
         (tree / name).unlink()
     _put(tree / "etc/systemd/system.conf.d/corral-vm.conf", "system.conf")
     _put(tree / "etc/systemd/journald.conf.d/corral-vm.conf", "journald.conf")
+    _put(tree / "etc/sysctl.d/50-corral-vm.conf", "sysctl.conf")
     _put(tree / "usr/local/lib/corral-vm/backdoor", "backdoor", mode=0o755)
     _put(system / "backdoor.service", "backdoor.service")
     (system / "multi-user.target.wants").mkdir(exist_ok=True)
@@ -182,7 +193,7 @@ def _configure(tree: Path) -> None:
     (system / "default.target").unlink(missing_ok=True)
     (system / "default.target").symlink_to("/usr/lib/systemd/system/multi-user.target")
     (tree / "etc/hostname").write_text("machine\n", encoding="ascii")
-    (tree / "etc/hosts").write_text("127.0.0.1 localhost machine\n", encoding="ascii")
+    (tree / "etc/hosts").write_text(local_hosts("machine"), encoding="ascii")
     (tree / "etc/machine-id").write_text("0123456789abcdef0123456789abcdef\n", encoding="ascii")
     (tree / "etc/fstab").write_text("", encoding="ascii")
 

@@ -63,13 +63,17 @@ class Port:
     @property
     def hosts(self) -> str:
         """The machine's /etc/hosts."""
-        lines = [f"127.0.0.1 localhost {self.name}"]
-        lines += [f"{_address(number)} {name}" for number, name in enumerate(self.names, start=1)]
-        return "".join(f"{line}\n" for line in lines)
+        lines = [f"{_address(number)} {name}" for number, name in enumerate(self.names, start=1)]
+        return local_hosts(self.name) + "".join(f"{line}\n" for line in lines)
 
     @property
     def unit(self) -> str:
         return UNIT_TEXT.format(address=self.address, interface=INTERFACE)
+
+
+def local_hosts(name: str) -> str:
+    """The loopback lines that NixOS puts in /etc/hosts."""
+    return f"127.0.0.1 localhost\n::1 localhost\n127.0.0.2 {name}\n"
 
 
 def _address(number: int) -> str:

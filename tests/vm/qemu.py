@@ -30,6 +30,7 @@ KERNEL_WORDS = (
     "console=ttyS0",
     "quiet",
     "panic=1",
+    "sysctl.vm.panic_on_oom=2",  # as in a NixOS test; a cgroup's memory limit triggers it too
     "mitigations=off",
     "nokaslr",
     # QEMU keeps translated code by its address: at a new one in each process, every library would

@@ -122,7 +122,7 @@ in
           ];
           preStart = ''
             if [ ! -e ${cluster}/PG_VERSION ]; then
-              initdb --locale=C.UTF-8 --auth-local=peer --auth-host=reject
+              initdb --auth-local=peer --auth-host=reject
               printf '%s\n' "listen_addresses = '''" 'jit = off' 'shared_buffers = 16MB' \
                 >>${cluster}/postgresql.conf
             fi

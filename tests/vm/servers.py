@@ -57,7 +57,7 @@ def _postgres(tree: Path) -> None:
     for file in tree.glob("usr/lib/systemd/system-generators/postgresql*"):
         file.unlink()
     as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
-    initdb = [f"/{POSTGRES}/bin/initdb", "-D", f"/{CLUSTER}", "--locale=C.UTF-8", "--no-sync"]
+    initdb = [f"/{POSTGRES}/bin/initdb", "-D", f"/{CLUSTER}", "--locale=en_US.UTF-8", "--no-sync"]
     access = ["--auth-local=peer", "--auth-host=reject"]
     step(["chroot", str(tree), *as_postgres, *initdb, *access])
     with (tree / CLUSTER / "postgresql.conf").open("a", encoding="utf-8") as settings:
