@@ -6,6 +6,7 @@ import shlex
 import sys
 from pathlib import Path
 
+NIX_INSTALL = "nix profile install .#with-servers, in a clone of Corral"
 STORE_RUNBOOK = "docs/runbooks/storage.md#a-store-does-not-open"
 
 
@@ -21,7 +22,7 @@ def install(package: str) -> str:
     """Return the command that adds a Python package to the environment that Corral runs in."""
     prefix, python = Path(sys.prefix), shlex.quote(sys.executable)
     if prefix.is_relative_to("/nix/store"):
-        return "nix shell .#with-servers, in a clone of Corral"
+        return NIX_INSTALL
     if (prefix / "pipx_metadata.json").exists():
         return f"pipx inject {prefix.name} {package}"
     if importlib.util.find_spec("pip") is None:

@@ -6,12 +6,12 @@ import pwd
 import shlex
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.local import account_up, hints, unit_file, up_options
+from corral.local import account_up, hints, nix_store, unit_file, up_options
 from corral.local.config.file import Configuration
 from corral.local.lookup import find_deployment
 from corral.local.servers.redis import write_private
@@ -60,6 +60,7 @@ def install(argv: Sequence[str]) -> int:
     _systemctl("daemon-reload")
     _systemctl("enable", UNIT)
     os.sync()  # systemd does not flush the link that starts the unit at boot
+    _warn_of_garbage_collection(configuration, variables)
     print(f"service: installed {unit}; starting it …", file=sys.stderr, flush=True)
     _systemctl("start", UNIT)
     return show_status()
@@ -73,6 +74,18 @@ def _collect_variables(configuration: Configuration) -> dict[str, str]:
             os.environ.setdefault(name, value)
     configuration.check_agents()
     return {name: os.environ[name] for name in (*KEPT, *names) if name in os.environ}
+
+
+def _warn_of_garbage_collection(configuration: Configuration, variables: Mapping[str, str]) -> None:
+    interpreter = [sys.executable, os.path.realpath(sys.executable)]
+    path = nix_store.find_unrooted([*interpreter, *variables.values(), str(configuration.tables)])
+    if path:
+        print(
+            f"service: warning: Nix's garbage collection may delete {path}, which the service uses."
+            f"\n  Install its package into a profile. For Corral: {hints.NIX_INSTALL}."
+            "\n  Then repeat this command outside any Nix shell.",
+            file=sys.stderr,
+        )
 
 
 def show_status() -> int:
