@@ -8,7 +8,7 @@ in
 {
   config.systemd.services = lib.mkIf (cfg.enable && cfg.settings.operator != null) {
     corral-check-host = {
-      description = "Report failed units and certificates to Corral's operator";
+      description = "Report failing units and certificates to Corral's operator";
       startAt = "*:0/15";
       after = [ "a2a-bridge.service" ];
       restartIfChanged = false;

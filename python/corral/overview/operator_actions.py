@@ -63,9 +63,8 @@ def _find_request(listed: Sequence[dict[str, Any]], any_id: str) -> dict[str, An
 
 def find_host_faults(variables: Mapping[str, str], within_s: float) -> list[Line]:
     """Return the lasting faults among the doctor's checks of a NixOS host. Blocks."""
-    failed = [
-        one for one in units.check_units(variables, within_s) if one.text.startswith("failed")
-    ]
+    checked = units.check_units(variables, within_s)
+    failed = [one for one in checked if one.level != "ok" and one.text != units.RESTARTING]
     sites = public.check_public(variables, within_s)
     return failed + [
         one for one in sites if one.what.startswith("certificate") and one.level != "ok"

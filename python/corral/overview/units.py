@@ -8,9 +8,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from corral.overview.lines import Line
+from corral.overview.restart_loops import find_looping
 
 OURS: Final = ("corral-*", "cowboy-*", "redis-cowboy.*", "tamq-*", "a2a-bridge*", "a2a-gateway*")
 LIST: Final = ("systemctl", "list-units", "--state=failed,auto-restart", "--plain", "--no-legend")
+RESTARTING: Final = "exited, and is waiting to restart"  # after any kill, so it is no alert
 MEANINGS: Final = {
     "cowboy-rotate.service": "a secret is malformed or missing: the previous ones still apply, "
     "and Redis would not start after a boot",
@@ -24,10 +26,14 @@ def check_units(variables: Mapping[str, str], within_s: float) -> list[Line]:
         listed = subprocess.check_output(
             [*LIST, *OURS], env=variables, stderr=subprocess.DEVNULL, text=True, timeout=within_s
         )
+        looping = find_looping(OURS, variables, within_s)
     except (OSError, subprocess.SubprocessError):
         text = "could not be checked: systemctl is not responding"
         return [Line("systemd", "units", "bad", text, "systemctl --failed")]
-    lines = [_format_unit(row) for row in listed.splitlines()]
+    lines = [_format_unit(row) for row in listed.splitlines() if row.split()[0] not in looping]
+    for unit in looping:
+        hint = f"see 'journalctl -eu {unit}'"
+        lines.append(Line("systemd", unit, "bad", "keeps failing and restarting", hint))
     return lines or [Line("systemd", "units", "ok", "none has failed")]
 
 
@@ -35,6 +41,6 @@ def _format_unit(row: str) -> Line:
     unit, _, state, *_ = row.split()
     hint = f"see 'journalctl -eu {unit}'"
     if state != "failed":
-        return Line("systemd", unit, "bad", "exited, and is waiting to restart", hint)
+        return Line("systemd", unit, "bad", RESTARTING, hint)
     text = f"failed: {MEANINGS[unit]}" if unit in MEANINGS else "failed"
     return Line("systemd", unit, "bad", text, f"{hint}; then 'systemctl restart {unit}'")

@@ -1,9 +1,12 @@
 """Unit status with a stub systemctl. The `chain_first_boot` scenario uses the real one."""
 
+import json
+import time
 from pathlib import Path
 
 import pytest
 
+from corral.overview.operator_actions import find_host_faults
 from corral.overview.units import check_units
 
 LISTED = """\
@@ -38,3 +41,39 @@ def test_unhealthy_units_are_named(
 
 def test_without_systemctl_nothing_is_called_well(tmp_path: Path) -> None:
     assert [line.level for line in check_units({"PATH": str(tmp_path)}, 60)] == ["bad"]
+
+
+@pytest.mark.parametrize(
+    ("restarts", "interval_s", "state", "since_s", "alerts"),
+    [
+        pytest.param(22, 1, "activating", 0, True, id="never starts"),
+        pytest.param(10, 91, "activating", 80, True, id="each start times out"),
+        pytest.param(10, 61, "active", 50, True, id="dies after a minute"),
+        pytest.param(22, None, "activating", 0, True, id="no journal"),
+        pytest.param(9, 1, "activating", 0, False, id="a few kills"),
+        pytest.param(22, 3600, "activating", 0, False, id="a kill every hour"),
+        pytest.param(22, 1, "active", 5, False, id="recovered"),
+        pytest.param(22, None, "active", 5, False, id="recovered without a journal"),
+        pytest.param(22, 1, "inactive", 0, False, id="stopped"),
+    ],
+)
+def test_only_a_lasting_restart_loop_alerts(tmp_path, restarts, interval_s, state, since_s, alerts):
+    unit = "cowboy-runner-scout.service"
+    last_us = int((time.monotonic() - since_s) * 1e6)
+    shown = (
+        "Id=cowboy-rotate.path\nActiveState=active\n\n"
+        f"Id={unit}\nActiveState={state}\nNRestarts={restarts}\n"
+        f"ActiveEnterTimestampMonotonic={last_us}"
+    )
+    listed = f"{unit} loaded activating auto-restart" if state == "activating" else ""
+    times = [last_us - n * interval_s * 10**6 for n in range(10)] if interval_s else []
+    journal = "\n".join(json.dumps({"__MONOTONIC_TIMESTAMP": str(at)}) for at in times)
+    for name, script in (
+        ("systemctl", f"if [ $1 = show ]; then printf '{shown}'; else printf '{listed}'; fi"),
+        ("journalctl", f"printf '{journal}'"),
+    ):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    faults = find_host_faults({"PATH": str(tmp_path)}, 60)
+    expected = [(unit, "keeps failing and restarting")] if alerts else []
+    assert [(line.what, line.text) for line in faults] == expected

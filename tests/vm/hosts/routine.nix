@@ -16,9 +16,12 @@
     })
   ];
 
+  systemd.tmpfiles.rules = [ "f /run/scout.env 0600 root root - -" ];
+
   services = {
     cowboy = {
       secrets.files.redis-agent-scout = "/run/secrets/redis-agent";
+      agents.scout.environmentFiles = [ "/run/scout.env" ];
       agents.scout.sources = {
         a2a.runner.kind = "echo";
         # An entry stays pending until its script ends.

@@ -1,10 +1,12 @@
-"""A failed backup notifies the operator once, and so does the next good one, after a kill."""
+"""The operator is told when a failed backup or a restart loop begins, and when it ends."""
 
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 import json
 
 CURL = "curl -sSfg 'http://[::1]:8118/_matrix/client/v3"
+RUNNER = "cowboy-runner-scout.service"
+VARIABLES = "/run/scout.env"
 ACCOUNT = {"username": "operator", "password": "a-password", "auth": {"type": "m.login.dummy"}}
 
 with subtest("the operator accepts the agent's invitation"):
@@ -30,5 +32,22 @@ with subtest("after a kill of the bridge, a backup succeeds"):
     alerts = machine.succeed(notified)
     assert alerts.count(": corral-backup.service") == 2, alerts
     print(alerts)
+
+with subtest("a few kills are no fault"):
+    for _ in range(3):
+        machine.succeed(f"corral-vm kill {RUNNER}")
+    assert RUNNER not in machine.succeed("corral check-host")
+
+with subtest("a missing environment file causes a restart loop, which alerts"):
+    machine.succeed(f"rm {VARIABLES}; corral-vm kill {RUNNER}")
+    machine.wait_until_succeeds(f"test $(systemctl show -P NRestarts {RUNNER}) -ge 10")
+    machine.succeed("systemctl start corral-check-host")
+    machine.wait_until_succeeds(f"{notified} | grep 'Fault: {RUNNER}: keeps failing'", timeout=120)
+
+with subtest("with the file back, the runner starts and the alert ends"):
+    machine.succeed(f"touch {VARIABLES}")
+    machine.wait_for_unit(RUNNER)
+    resolved = f"corral check-host; {notified} | grep 'Resolved: {RUNNER}'"
+    machine.wait_until_succeeds(resolved, timeout=300)
 
 machine.shutdown()
