@@ -2,21 +2,29 @@
 {
   deadnix,
   git,
+  gita,
   mkShell,
   nixfmt,
+  postgresql,
   python3,
   redis,
+  socat,
   statix,
+  systemd,
   tmux,
 }:
 mkShell {
   packages = [
     deadnix
     git
+    gita
     nixfmt
+    postgresql
     python3
     redis
+    socat
     statix
+    systemd
     tmux
   ];
 }

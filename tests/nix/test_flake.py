@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -28,6 +29,18 @@ def checkout(pristine: Path, tmp_path: Path) -> Path:
 
 def test_the_flake_checks_evaluate(pristine: Path, tmp_path: Path) -> None:
     flake.check(pristine, tmp_path)
+
+
+@pytest.mark.quick
+def test_the_shell_has_what_the_tests_require() -> None:
+    script = (nix.ROOT / "corral").read_text()
+    (function,) = re.findall(r"(?ms)^needs_of_stage\(\).*?^}", script)
+    ask = f"{function}; for stage in lint unit nix contract crash; do needs_of_stage $stage; done"
+    needs = set(subprocess.check_output(["bash", "-c", ask], text=True).split())
+    needs.remove("nix")  # whoever enters the shell has it
+    required = {"postgresql" if need == "postgres" else need for need in needs}
+    shell = (nix.ROOT / "tests/nix/shell.nix").read_text()
+    assert required <= set(shell.partition("packages = [")[2].split())
 
 
 def edit(file: str, old: str, new: str) -> Callable[[Path], None]:

@@ -21,6 +21,7 @@ in
   gnugrep = program "3.12" "grep";
   gnused = program "4.9" "sed";
   git = program "2.51" "git";
+  gita = program "0.16" "gita";
   glibcLocales = package "2.40";
   iproute2 = program "6.17" "ip";
   iptables = program "1.8" "iptables";
@@ -42,6 +43,7 @@ in
   shadow = package "4.18" // {
     shellPath = "/bin/nologin";
   };
+  socat = program "1.8" "socat";
   statix = program "0.5" "statix";
   nixfmt = program "1.1" "nixfmt";
   nixfmt-tree = program "2.3" "treefmt";
