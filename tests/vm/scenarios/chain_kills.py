@@ -1,19 +1,22 @@
-"""SIGKILL of every service between a mention and its answer, of each twice, and of all at once."""
+"""All services boot together, and are killed while messages flow: each twice, and all at once."""
 
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 import json
 import os
 import random
+import shlex
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 SERVERS = ("matrix-synapse", "postgresql", "redis-cowboy")
-OURS = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
+OURS = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout", "tamq-alice")
 ALL = [*SERVERS, *OURS]
 RECORD = "/var/lib/corral-vm/record"
 EFFECTS = "/var/lib/cowboy-agents/scout/effects.jsonl"
 MENTIONS, ROOMS = 30, 3
 SENT_WITHIN_S = 15
+TMUX_SOCKET = "/tmp/tmux-alice"
+TMUX = f"tmux -u -S {TMUX_SOCKET} -f /dev/null"
 
 rng = random.Random(SEED)
 print(f"CORRAL_SEED={SEED}")
@@ -24,9 +27,39 @@ def wait_for_mentions(count: int) -> None:
     machine.wait_until_succeeds(said, timeout=600)
 
 
+def as_alice(command: str) -> str:
+    become = "setpriv --reuid alice --regid users --init-groups -- env HOME=~alice"
+    return f"{become} bash -c {shlex.quote(command)}"
+
+
+def send_wake(text: str) -> str:
+    """Send until TAMQ accepts the message, and return its id. The text is its idempotency key."""
+    request = {
+        "protocol": "0.1",
+        "op": "send",
+        "client_id": "scenario",
+        "idempotency_key": text,
+        "sender_repo": "local",
+        "target_repo": "shop",
+        "body": text,
+    }
+    send = as_alice(f"echo '{json.dumps(request)}' | nc -U /run/tamq/alice/tamq.sock")
+    response = machine.wait_until_succeeds(f"{send} | grep message_id", timeout=300)
+    return str(json.loads(response)["message_id"])
+
+
 with subtest("everything is up"):
     for unit in ALL:
         machine.wait_for_unit(f"{unit}.service")
+
+with subtest("a terminal session is attached to TAMQ"):
+    machine.succeed(
+        as_alice("mkdir -p ~/.config/gita; echo /src/shop,shop,, >~/.config/gita/repos.csv"),
+        f"systemd-run -p Type=forking --uid=alice --setenv=PATH {TMUX} new-session -d cat",
+    )
+    pane = f"--pane %0 --tmux-socket {TMUX_SOCKET}"
+    machine.succeed(as_alice(f"tamq attach --repo shop --ack-mode injected {pane}"))
+    wakes: dict[str, str] = {}
 
 with subtest("the runner is killed while an agent works: told, and not begun again"):
     machine.succeed(f"mkdir -p {RECORD}; touch {RECORD}/mentioned.jsonl")
@@ -43,12 +76,21 @@ with subtest("kills while mentions flow"):
     rng.shuffle(victims)
     for number, units in enumerate(victims, start=1):
         wait_for_mentions(rng.randrange(number * MENTIONS // (len(victims) + 1)))
+        if "tamq-alice" in units:
+            text = f"wake-{number:02}"
+            wakes[text] = send_wake(text)
         whom = rng.choice(["", "--all "])
         machine.succeed(f"corral-vm kill {whom}{' '.join(units)}")
 
 with subtest("every mention has its end: an answer, or a notice"):
     machine.wait_for_file(f"{RECORD}/answered", timeout=900)
     assert machine.get_unit_property("client.service", "Result") == "success"
+
+with subtest("TAMQ kept every message that it accepted, and the session got it"):
+    screen = as_alice(f"{TMUX} capture-pane -p -J -S -")
+    for text, message_id in wakes.items():
+        machine.wait_until_succeeds(f"{screen} | grep {text}", timeout=300)
+        assert send_wake(text) == message_id
 
 with subtest("what was said, answered and done agrees: each once, and nothing is left on the way"):
     machine.succeed("systemctl stop cowboy-scout cowboy-runner-scout")
