@@ -17,6 +17,9 @@
     };
   };
 
+  # A NixOS test VM panics when it runs out of memory, even at a cgroup's limit.
+  boot.kernel.sysctl."vm.panic_on_oom" = 0;
+
   networking.hostName = "machine";
   system.stateVersion = "26.05";
 }
