@@ -133,18 +133,22 @@ in
         holder
         {
           description = "Bridge from Matrix rooms to A2A agents";
-          # Ordered for shutdown, when the bridge still writes to the database.
+          # The setup creates the database, to which the bridge still writes during shutdown.
           after = [
             "network.target"
           ]
-          ++ lib.optional cfg.database.createLocally "postgresql.service";
+          ++ lib.optionals cfg.database.createLocally [
+            "postgresql.service"
+            "postgresql-setup.service"
+          ];
           # A switch waits for the bridge's restart before it starts the units that it has stopped,
           # and the bridge is not ready without its database.
           wants = lib.optional cfg.database.createLocally "postgresql.service";
           restartTriggers = [ settingsFile ];
           environment.BRIDGE_CONFIG = config';
           serviceConfig = hardening // {
-            ExecStart = "${program} run";
+            # A switch waits for every start, so a start without the database must fail soon.
+            ExecStart = "${program} run --database-timeout 10";
             User = user;
             Group = user;
             LoadCredential = derived.loadCredentials derived.credentials;

@@ -13,6 +13,12 @@ let
 
   credential = name: "/run/credentials/corral-users.service/${name}";
   names = lib.attrNames cfg.users;
+  program = lib.getExe' a2a-bridge.package "a2a-bridge";
+
+  needed = [
+    "a2a-bridge.service"
+    "matrix-synapse.service"
+  ];
 
   # In Synapse's runtime directory. registration_secret.py writes both before each start.
   secretSettings = "/run/matrix-synapse/corral-registration-secret.yaml";
@@ -53,12 +59,18 @@ in
     systemd.services.corral-users = {
       description = "Create the declared Matrix users and their direct chats";
       wantedBy = [ "multi-user.target" ];
-      after = [
-        "a2a-bridge.service"
-        "matrix-synapse.service"
-      ];
+      after = needed;
       restartTriggers = [ config.environment.etc."a2a-bridge/settings.json".source ];
       startLimitIntervalSec = 0;
+      # Fail at once, because a switch waits for this unit. With `requires`, it would not retry.
+      preStart = ''
+        for unit in ${toString needed}; do
+          if ! systemctl is-active --quiet "$unit"; then
+            echo "$unit is not running; see journalctl -eu $unit" >&2
+            exit 1
+          fi
+        done
+      '';
       # Of the bridge's secrets, it needs only the appservice token and the ledger.
       environment = {
         BRIDGE_CONFIG = "/etc/a2a-bridge/settings.json";
@@ -70,7 +82,7 @@ in
         RemainAfterExit = true;
         Restart = "on-failure";
         RestartSec = "30s";
-        ExecStart = "${lib.getExe' a2a-bridge.package "a2a-bridge"} create-users ${usersFile}";
+        ExecStart = "${program} create-users --timeout 60 ${usersFile}";
         User = bridge.user;
         LoadCredential = [
           "as-token:${bridge.tokenFile "as-token"}"

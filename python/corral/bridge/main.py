@@ -48,7 +48,14 @@ def cli() -> None:
 
 @cli.command()
 @log_level_option
-def run(log_level: str) -> None:
+@click.option(
+    "--database-timeout",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="At startup, exit with status 69 if the database is unavailable for this long. "
+    "Default: keep waiting.",
+)
+def run(log_level: str, database_timeout: float | None = None) -> None:
     """Run the bridge until SIGTERM.
 
     \b
@@ -63,7 +70,7 @@ def run(log_level: str) -> None:
     logs.configure("bridge", level=log_level)
     from corral.bridge.service import Bridge
 
-    asyncio.run(Bridge(_load_settings()).run())
+    asyncio.run(Bridge(_load_settings(), database_timeout_s=database_timeout).run())
 
 
 @cli.command("check-config")

@@ -5,6 +5,7 @@ import contextlib
 import dataclasses
 import functools
 import signal
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -220,8 +221,15 @@ async def _accept_invitation(
 class Bridge:
     """One bridge process. It can stop at any time: open jobs resume from the ledger."""
 
-    def __init__(self, settings: BridgeSettings, *, notifier: Notifier | None = None) -> None:
+    def __init__(
+        self,
+        settings: BridgeSettings,
+        *,
+        notifier: Notifier | None = None,
+        database_timeout_s: float | None = None,
+    ) -> None:
         self.settings = settings
+        self._database_timeout_s = database_timeout_s
         self.notifier = notifier or Notifier.from_environment()
         self.target = Target(settings.database.get_secret_value(), settings.database_pooled)
         self.metrics = Metrics("bridge")
@@ -490,6 +498,7 @@ class Bridge:
     async def _migrate(self) -> None:
         """Wait for the database and migrate it."""
         backoff = Backoff(0.1, MIGRATE_PAUSE_MAX_S)
+        started_s = time.monotonic()
         while True:
             try:
                 async with connection(self.target) as database:
@@ -509,6 +518,11 @@ class Bridge:
                 await check_sessions(self.target)
                 return
             except LedgerError as error:
+                timeout_s = self._database_timeout_s
+                if timeout_s is not None and time.monotonic() - started_s >= timeout_s:
+                    raise UnavailableError(
+                        f"database unavailable for {timeout_s:g} s (--database-timeout): {error}"
+                    ) from error
                 _log.warning("database unavailable; retrying", code=error.code)
                 await asyncio.sleep(backoff.next_s())
 

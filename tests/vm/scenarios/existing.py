@@ -18,6 +18,7 @@ TAKE_PORT = (
     "held = socket.create_server(('::', 5432), family=socket.AF_INET6, dualstack_ipv6=True); "
     "open('/run/port-taken', 'w'); signal.pause()"
 )
+STARTING = "MESSAGE_ID=7d4958e842da4a758f6c1cdc7b36dcc5"  # the wording differs between builds
 SYSTEM = machine.succeed("readlink -f /run/current-system").strip()
 tokens: dict[str, str] = {}
 orders: list[str] = []
@@ -148,16 +149,30 @@ with subtest("PostgreSQL cannot start: the switch names it, and its restarts are
     since = machine.succeed("date +%s").strip()
     status, output = machine.execute(switch_command("corral"), timeout=300)
     assert (status, "postgresql." in output) == (4, True), output
-    starts = f"journalctl -u postgresql --since=@{since} -o short-unix | grep 'Starting postgres'"
+    starts = f"journalctl -q --since=@{since} -o short-unix UNIT=postgresql.service {STARTING}"
     machine.wait_until_succeeds(f"test $({starts} | wc -l) -gt 8", timeout=120)
     times = [float(line.split()[0]) for line in machine.succeed(starts).splitlines()]
     assert times[-1] - times[-4] >= 3, times
 
-with subtest("PostgreSQL returns by itself, and the next switch starts its applications"):
+with subtest("PostgreSQL and the bridge return by themselves, and a switch starts the rest"):
+    machine.fail("systemctl restart a2a-bridge")
     machine.succeed("systemctl stop squatter")
     machine.wait_until_succeeds("systemctl is-active postgresql.target", timeout=120)
+    machine.wait_for_unit("a2a-bridge.service", timeout=120)
     machine.succeed(switch_command("corral"), timeout=400)
     assert_host_works()
+
+with subtest("a switch that breaks PostgreSQL and restarts the bridge returns, and names both"):
+    status, output = machine.execute(switch_command("mistyped"), timeout=280)
+    assert status == 4, output
+    for unit in ("postgresql.service", "a2a-bridge.service"):
+        assert unit in output, output
+    machine.succeed("journalctl -u a2a-bridge | grep 'database unavailable for 10 s'")
+
+with subtest("with the setting corrected, both come back"):
+    machine.succeed(switch_command("corral"), timeout=400)
+    assert_host_works()
+    assert_answers("alice")
 
 with subtest("a killed PostgreSQL comes back, with its applications"):
     machine.succeed("corral-vm kill --all postgresql")

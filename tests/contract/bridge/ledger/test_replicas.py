@@ -32,7 +32,7 @@ class Process:
     """`a2a-bridge run` as a service of the type `notify`. The homeserver does not answer."""
 
     def __init__(
-        self, stack: ExitStack, target: Target, folder: Path, name: str, **more: str
+        self, stack: ExitStack, target: Target, folder: Path, name: str, *flags: str, **more: str
     ) -> None:
         self.port = free_port()
         self._said = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
@@ -53,7 +53,7 @@ class Process:
             "BRIDGE_AGENTS": json.dumps({"scout": {"url": URL.format(free_port())}}),
             **more,
         }
-        argv = [sys.executable, "-W", "error", "-P", "-m", "corral.bridge.main", "run"]
+        argv = [sys.executable, "-W", "error", "-P", "-m", "corral.bridge.main", "run", *flags]
         with (folder / f"{name}.log").open("wb") as log:
             self.process = subprocess.Popen(argv, env=environ, stdout=log, stderr=log)
         stack.callback(self.kill)
@@ -100,6 +100,17 @@ def body() -> bytes:
         },
     }  # fmt: skip
     return json.dumps({"events": [event]}).encode()
+
+
+def test_a_start_without_the_database_fails_after_its_timeout(tmp_path: Path) -> None:
+    target = Target(f"postgresql://bridge:a-password@{LOOPBACK}:{free_port()}/ledger")
+    with ExitStack() as stack:
+        bridge = Process(stack, target, tmp_path, "bridge", "--database-timeout", "0.2")
+        assert bridge.process.wait(PATIENCE_S) == 69
+        assert not bridge.heard("READY=1")
+    log = (tmp_path / "bridge.log").read_text()
+    assert "database unavailable for 0.2 s" in log
+    assert "a-password" not in log
 
 
 async def test_one_replica_takes_transactions_and_another_takes_over(
