@@ -15,7 +15,7 @@ RECORD = "/var/lib/corral-vm/record"
 EFFECTS = "/var/lib/cowboy-agents/scout/effects.jsonl"
 MENTIONS, ROOMS = 30, 3
 SENT_WITHIN_S = 15
-TMUX_SOCKET = "/tmp/tmux-alice"
+TMUX_SOCKET = "~alice/tmux"
 TMUX = f"tmux -u -S {TMUX_SOCKET} -f /dev/null"
 
 rng = random.Random(SEED)

@@ -50,4 +50,10 @@ with subtest("with the file back, the runner starts and the alert ends"):
     resolved = f"corral check-host; {notified} | grep 'Resolved: {RUNNER}'"
     machine.wait_until_succeeds(resolved, timeout=300)
 
+with subtest("a unit that starts but never stays up is in a restart loop too"):
+    machine.succeed("systemd-run --unit=corral-flapping -p Restart=always -p RestartSec=0 sleep 3")
+    machine.wait_until_succeeds("test $(systemctl show -P NRestarts corral-flapping) -ge 10")
+    machine.succeed("systemctl start corral-check-host")
+    machine.wait_until_succeeds(f"{notified} | grep 'Fault: corral-flapping'", timeout=120)
+
 machine.shutdown()
