@@ -67,6 +67,7 @@ def test_the_source_archive_has_the_readme_and_the_licence_as_files(folder, tmp_
         assert {"README.md", "LICENSE"} <= {Path(one.name).name for one in archive if one.isfile()}
 
 
+@pytest.mark.timeout(600)
 def test_the_installed_program_runs_the_readmes_commands(reachable):
     ready_to_start()
     prefix = reachable / "env"
