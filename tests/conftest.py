@@ -1,11 +1,15 @@
-"""Setup for all tests: one printed seed, and a check that nothing blocks the event loop."""
+"""Setup for all tests: the suite, one printed seed, and a check that no event loop blocks."""
 
+import gc
+import os
 import random
 from collections.abc import Iterator
+from pathlib import Path
 
 import hypothesis
 import pytest
 from blockbuster import BlockBuster
+from xdist.scheduler import LoadFileScheduling
 
 from tests import seeds, suites
 
@@ -28,21 +32,58 @@ hypothesis.settings.register_profile(
     max_examples=25,
     phases=[hypothesis.Phase.explicit, hypothesis.Phase.generate],
 )
+hypothesis.settings.register_profile("ci", hypothesis.settings.get_profile("quick"))
+
+
+class SharedServerScheduling(LoadFileScheduling):
+    """Keep each file on one worker, and the files that share a Synapse together."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        shared = "tests/contract/bridge/conversation/"
+        return shared if nodeid.startswith(shared) else super()._split_scope(nodeid)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> LoadFileScheduling | None:
+    return SharedServerScheduling(config, log) if suites.current() in suites.PARTIAL else None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
+    root = suites.TESTS.parent
+    if {Path(argument).resolve() for argument in config.args} <= {root, suites.TESTS}:
+        os.environ.setdefault(suites.VARIABLE, "quick")
+    # The tests start Python thousands of times, and it must find this checkout.
+    os.environ["PYTHONPATH"] = f"{root / 'python'}:{root}"
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     hypothesis.settings.load_profile(suites.current() or "local")
-    config.stash[_seed] = seeds.choose()
+    config.stash[_seed] = seeds.choose(fresh=suites.current() not in suites.PARTIAL)
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(config.stash[_seed])
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """What collection creates lives to the end, so the garbage collector need not scan it."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    if suites.current() in suites.PARTIAL and collection_path.match("test_*.py"):
+        return None if suites.may_hold(collection_path, suites.current()) else True
+    return None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     selected, deselected = [], []
     for item in items:
-        markers = {marker.name for marker in item.iter_markers()}
-        included = suites.includes(suites.current(), item.nodeid, markers)
+        suite = suites.find_suite(item)
+        included = suite == suites.current() or suites.current() not in suites.PARTIAL
         (selected if included else deselected).append(item)
     items[:] = selected
     config.hook.pytest_deselected(items=deselected)
@@ -81,11 +122,9 @@ def _seeded_random(seed: int) -> None:
     random.seed(seed)
 
 
-@pytest.fixture(autouse=True)
-def blockbuster() -> Iterator[BlockBuster]:
-    """Fail a test whose code under test makes a blocking call while an event loop runs.
-
-    Only calls that come from the package count: a test may read a file itself. `corral.local`
+@pytest.fixture(scope="session")
+def blocking_detector() -> BlockBuster:
+    """Only calls that come from the package count: a test may read a file itself. `corral.local`
     drives processes from outside and is no service, so its own frames do not count either.
     """
     detector = BlockBuster("corral", excluded_modules=["corral.local"])
@@ -100,8 +139,14 @@ def blockbuster() -> Iterator[BlockBuster]:
         function.can_block_in(
             "corral/core/redis/append_only.py", {"list_files", "strip_trailing_zeros"}
         )
-    detector.activate()
+    return detector
+
+
+@pytest.fixture(autouse=True)
+def blockbuster(blocking_detector: BlockBuster) -> Iterator[BlockBuster]:
+    """Fail a test whose code under test makes a blocking call while an event loop runs."""
+    blocking_detector.activate()
     try:
-        yield detector
+        yield blocking_detector
     finally:
-        detector.deactivate()
+        blocking_detector.deactivate()

@@ -1,4 +1,4 @@
-"""The command `./corral test [--full | --quick] [STAGE | TEST]… [-k EXPR] [-- PYTEST_OPTION…]`.
+"""`./corral test [--full | --quick | --ci] [STAGE | TEST]… [-k EXPR] [-- PYTEST_OPTION…]`.
 
 Without arguments it runs the quick suite (tests/suites.py). A named stage or test runs in full.
 A stage is one pytest run, on every core, in its own process group and with a timeout.
@@ -16,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -48,26 +48,43 @@ class Stage:
         return [f"tests/{folder}" for folder in self.folders or (self.title,)]
 
 
+# Stores, protocols and command lines: the places where a library's version matters.
+OLDEST_UNIT = (
+    "unit/backup", "unit/bridge", "unit/core", "unit/gateway", "unit/overview", "unit/tamq",
+    "unit/cowboy/cli", "unit/cowboy/config", "unit/cowboy/doctor", "unit/cowboy/explain",
+    "unit/cowboy/engine/test_store_plans.py",
+    "unit/cowboy/engine/test_store_rows.py",
+    "unit/cowboy/engine/test_store_schema.py",
+    "unit/cowboy/engine/test_store_short.py",
+    "unit/cowboy/runner/test_protocol.py",
+)  # fmt: skip
+OLDEST_CONTRACT = (
+    "contract/cowboy/streams/test_consumer.py", "contract/cowboy/test_ledger.py",
+    "contract/cowboy/test_operator_commands.py", "contract/tamq/test_commands.py",
+    "contract/tamq/test_contract.py", "contract/tamq/test_mcp.py", "contract/bridge/appservice",
+    "contract/bridge/ledger/test_admission.py", "contract/bridge/ledger/test_schema.py",
+    "contract/gateway/test_stream.py", "contract/gateway/test_tasks.py",
+)  # fmt: skip
 # The longest stages come last. `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600),
     Stage("unit", 1200),
-    Stage("unit", 900, floor=True),
+    Stage("unit", 900, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200),
     Stage("crash", 5400, spare_workers=1),
     Stage("vm", 7200, by_file=True),
     Stage("contract", 7200, spare_workers=1),
-    Stage("contract", 2400, floor=True),
+    Stage("contract", 2400, floor=True, folders=OLDEST_CONTRACT),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # The quick suite is a single run, so that no core idles between folders. Long tests come first.
 QUICK = Stage(
     "quick",
     1800,
-    by_file=True,
-    spare_workers=2,
+    spare_workers=1,
     folders=("crash", "contract", "lint", "nix", "unit"),
 )
+SINGLE_RUNS = {"quick": QUICK, "ci": replace(QUICK, title="ci", spare_workers=2)}
 
 
 @dataclass
@@ -94,7 +111,7 @@ class Selection:
     options: list[str]
     narrowed: bool
     parallel: bool
-    quick: bool
+    suite: str
 
 
 class UsageError(Exception):
@@ -109,6 +126,7 @@ def parse(arguments: list[str]) -> Selection:
     suite = parser.add_mutually_exclusive_group()
     suite.add_argument("--full", action="store_true", help="every test, with a fresh seed")
     suite.add_argument("--quick", action="store_true", help="only the quick tests of those named")
+    suite.add_argument("--ci", action="store_true", help="what CI runs after the quick suite")
     parser.add_argument("--one-by-one", action="store_true", help="one test at a time")
     parsed, unknown = parser.parse_known_args(arguments[:split])
     options = [*unknown, *arguments[split + 1 :], *(["-k", parsed.k] if parsed.k else [])]
@@ -124,18 +142,20 @@ def parse(arguments: list[str]) -> Selection:
         stages |= named
     narrowed = bool(tests or parsed.k)
     quick = parsed.quick or not (parsed.full or parsed.targets or parsed.k)
-    if quick and not (parsed.targets or parsed.k):
-        return Selection((QUICK,), tests, options, narrowed, not parsed.one_by_one, quick)
+    name = "ci" if parsed.ci else "quick" if quick else "full"
+    is_partial, parallel = name in suites.PARTIAL, not (parsed.one_by_one or narrowed)
+    if is_partial and not (parsed.targets or parsed.k):
+        return Selection((SINGLE_RUNS[name],), tests, options, narrowed, parallel, name)
     chosen = tuple(
         stage
         for stage in STAGES
         if stage in (stages or STAGES)
         and not (stage.floor and narrowed and stage.name not in parsed.targets)
-        and not (quick and (stage.floor or stage.title == "vm"))
+        and not (is_partial and (stage.floor or stage.title == "vm"))
     )
     if not chosen:
-        raise UsageError("the quick suite has no such stage; leave out --quick")
-    return Selection(chosen, tests, options, narrowed, not (parsed.one_by_one or narrowed), quick)
+        raise UsageError(f"the {name} suite has no such stage; leave out --{name}")
+    return Selection(chosen, tests, options, narrowed, parallel, name)
 
 
 def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
@@ -147,7 +167,7 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
         python = f"{os.environ.get('CORRAL_VENV') or ROOT / '.venv'}-floor/bin/python"
     env = os.environ | {
         seeds.VARIABLE: str(seed),
-        suites.VARIABLE: "quick" if selection.quick else "oldest" if stage.floor else "full",
+        suites.VARIABLE: "oldest" if stage.floor else selection.suite,
         "PYTHONHASHSEED": str(seed),
         "PYTHONPATH": f"{ROOT / 'python'}:{ROOT}",
         "PYTHONUNBUFFERED": "1",
@@ -220,7 +240,7 @@ def main(arguments: list[str]) -> int:
     # A background job inherits an ignored SIGINT, which pytest would inherit in turn.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
-    seed = seeds.choose(fresh=not selection.quick)
+    seed = seeds.choose(fresh=selection.suite not in suites.PARTIAL)
     print(f"{seeds.VARIABLE}={seed} (set it to repeat this run)", flush=True)
     results = []
     for stage in selection.stages:

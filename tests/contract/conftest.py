@@ -10,6 +10,7 @@ from blockbuster import BlockBuster
 from corral.core import crashpoints
 from corral.local.servers.redis import find_servers
 from corral.local.stack.topology import passable_base
+from tests import suites
 from tests.contract.kit import EVERY, PAIRS, Backend
 
 
@@ -19,13 +20,13 @@ def _found(backend: Backend) -> Backend:
     return backend
 
 
-@pytest.fixture(params=PAIRS, ids=str)
+@pytest.fixture(params=suites.mark_servers(PAIRS), ids=str)
 def backend(request: pytest.FixtureRequest) -> Backend:
     """Redis with RESP2, then Valkey with RESP3."""
     return _found(request.param)
 
 
-@pytest.fixture(params=EVERY, ids=str)
+@pytest.fixture(params=suites.mark_servers(EVERY), ids=str)
 def every_backend(request: pytest.FixtureRequest) -> Backend:
     """Each server with each protocol."""
     return _found(request.param)

@@ -2,14 +2,29 @@
 
 import pytest
 
-from tests import suites
 from tests.crash.conftest import Trials
 from tests.harness.armed import known_points
 from tests.harness.inbound import boundaries
 from tests.harness.inbound.trial import Trial
 
 
-@pytest.mark.parametrize("trial", boundaries.trials(), ids=lambda trial: trial.name)
+def choose_suite(trial: Trial) -> pytest.MarkDecorator:
+    """CI kills the process that owns each point."""
+    if trial.name in {
+        "cowboy.go.sent-daemon",
+        "cowboy.outbox.added-daemon",
+        "runner.go.written-runner",
+    }:
+        return pytest.mark.suite("quick")
+    point, _, victim = trial.name.rpartition("-")
+    owner = "runner" if point.startswith("runner.") else "daemon"
+    return pytest.mark.suite("ci") if victim == owner else pytest.mark.suite("full")
+
+
+@pytest.mark.parametrize(
+    "trial",
+    [pytest.param(one, id=one.name, marks=choose_suite(one)) for one in boundaries.trials()],
+)
 def test_kill(trial: Trial, trials: Trials) -> None:
     result = trials.judge(trial)
     assert result.report.summary.kills > 0
@@ -17,15 +32,17 @@ def test_kill(trial: Trial, trials: Trials) -> None:
     assert armed <= {point for point, _ in result.kills}
 
 
+@pytest.mark.suite("ci")
 def test_every_crash_point_is_exercised() -> None:
     exercised = {point for boundary in boundaries.BOUNDARIES for point in boundary.points}
     assert exercised | boundaries.ELSEWHERE == set(known_points())
 
 
-def test_every_point_is_killed_in_the_quick_suite() -> None:
+@pytest.mark.suite("ci")
+def test_every_point_is_killed_in_ci() -> None:
     killed = {
         trial.name.rpartition("-")[0]
         for trial in boundaries.trials()
-        if suites.includes("quick", f"tests/crash/test_boundaries.py::test_kill[{trial.name}]")
+        if choose_suite(trial).args != ("full",)
     }
     assert killed == {point for boundary in boundaries.BOUNDARIES for point in boundary.points}

@@ -11,6 +11,7 @@ import pytest
 from corral.bridge import crashpoints
 from corral.bridge.ledger.database import Target
 from corral.local.servers.postgres import PostgresServer, find_postgres
+from tests import suites
 from tests.harness import postgres
 from tests.harness.armed import known_points
 from tests.harness.bridge.cases import ASK, KILLS, REPLY, TASK, Kill, Person, problems
@@ -30,6 +31,7 @@ def ledger(server: PostgresServer) -> Target:
     return asyncio.run(postgres.create(server, "ledger"))
 
 
+@pytest.mark.suite("ci")
 def test_every_point_is_killed_at() -> None:
     own = {point for point in known_points("bridge") if point.startswith("bridge.")}
     assert {kill.point for kill in KILLS} == own
@@ -59,7 +61,15 @@ async def played(kill: Kill, ledger: Target, folder: Path, plant: str = "") -> l
     return [*wrong, bridge.log()] if wrong else []
 
 
-@pytest.mark.parametrize("kill", KILLS, ids=lambda kill: kill.name)
+(AFTER_THE_CALL,) = (kill for kill in KILLS if kill.name == "call.answered-task")
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize(
+    "kill",
+    suites.mark_cases(KILLS, AFTER_THE_CALL, pytest.mark.suite("quick")),
+    ids=lambda kill: kill.name,
+)
 async def test_a_kill_loses_nothing_and_repeats_nothing(
     kill: Kill, ledger: Target, tmp_path: Path
 ) -> None:
@@ -77,6 +87,7 @@ PLANTED = {
 }
 
 
+@pytest.mark.suite("ci")
 def test_every_planted_bug_has_its_trial() -> None:
     assert set(PLANTED) == set(PLANTS)
 

@@ -257,6 +257,7 @@ async def at_rest(talk: Talk, kill: Kill) -> None:
         assert await chain.deployment.until_quiet(PATIENCE_S, awaiting=False)
 
 
+@pytest.mark.suite("ci")
 def test_every_point_is_killed_here_or_elsewhere() -> None:
     """A new one is killed at here, or it is said why a mention does not pass it."""
     known = {point for one in ("bridge", "gateway", "cowboy") for point in known_points(one)}

@@ -120,6 +120,7 @@ async def test_killed_at(world: World, point: str) -> None:
         assert len({one["message"] for one in world.live.shown if one["turn"] == turn}) == 1
 
 
+@pytest.mark.suite("ci")
 def test_every_point_of_a_wake_is_killed() -> None:
     assert set(POINTS) | set(ELSEWHERE) == {*known_points(TAMQ), *LIVE_SESSION}
     assert {owner(point) for point in LIVE_SESSION} == {DAEMON, RUNNER}

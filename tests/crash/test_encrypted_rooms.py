@@ -63,7 +63,7 @@ async def only_reply(stack, alice, room, asked):
     return reply["content"]["body"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_kills_during_setup_leave_one_cross_signed_device(stack, alice):
     assert set(SETUP) <= set(stack.kills())
     async with alice.raw() as raw:
@@ -73,7 +73,7 @@ async def test_kills_during_setup_leave_one_cross_signed_device(stack, alice):
     assert signer in device["signatures"][GHOST]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_direct_conversation_with_a_file_each_way(stack, alice, room):
     text = f"{secret_text()} grüße 🔐"
     assert await only_reply(stack, alice, room, await alice.say(room, text)) == text
@@ -81,7 +81,7 @@ async def test_direct_conversation_with_a_file_each_way(stack, alice, room):
     await stack.idle()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_group_conversation_with_a_file_each_way(stack, alice):
     async with stack.member("bob") as bob:
         room, chatter = await alice.encrypted_room(bob), secret_text()
@@ -95,7 +95,7 @@ async def test_group_conversation_with_a_file_each_way(stack, alice):
     assert await alice.ciphertexts(room)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_only_an_encrypted_message_answers_and_leaves_no_guessable_digest(stack, alice):
     room, question = await alice.encrypted_room(), secret_text()
     asked = await alice.say(room, f"ask {question}")

@@ -18,6 +18,7 @@ from corral.cowboy.control_socket import ask
 from corral.gateway import crashpoints as points
 from corral.gateway.domain import late_task_id
 from corral.local.servers.wait import until_async
+from tests import suites
 from tests.contract.kit import AGENT, CAT, PAIRS, House
 from tests.harness.gateway_process import SOURCE, GatewayProcess
 
@@ -75,7 +76,10 @@ async def killed(gateway: GatewayProcess, agents: HttpAgents) -> None:
     await gateway.died()
 
 
-@pytest.mark.parametrize("point", POINTS)
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize(
+    "point", suites.mark_cases(POINTS, "gateway.publish.added", pytest.mark.suite("quick"))
+)
 async def test_killed_at(house: House, gateway: GatewayProcess, point: str) -> None:
     async with gateway.client() as agents:
         with running(gateway, point):
@@ -148,6 +152,7 @@ async def test_killed_after_requeueing_a_lost_entry(house: House, gateway: Gatew
     assert starts(house) == 1
 
 
+@pytest.mark.suite("ci")
 async def test_killed_when_late_output_is_a_task(house: House, gateway: GatewayProcess) -> None:
     async with gateway.client() as agents:
         with running(gateway, points.LATE):
@@ -173,6 +178,7 @@ async def is_in(agents: HttpAgents, view: TaskView, state: TaskState) -> bool:
     return isinstance(answer, Task) and answer.view.state is state
 
 
+@pytest.mark.suite("ci")
 def test_every_point_is_killed_at() -> None:
     registered = {name for name in crashpoints.registered() if name.startswith("gateway.")}
     assert registered == {*POINTS, points.CANCELED, points.SWEPT, points.REQUEUED, points.LATE}

@@ -26,7 +26,7 @@ async def settled(chat):
     ]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_report_survives_every_point_once(tmp_path):
     of_runner = ["runner.late.stored", "runner.late.sent", "runner.late.forgotten"]
     of_daemon = ["cowboy.late.received", "cowboy.late.committed", "cowboy.post.received"]

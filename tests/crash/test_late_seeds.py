@@ -26,7 +26,6 @@ from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.unprompted_trial import WORKER, add_worker
 from tests.harness.chain.stack import SETTINGS
 
-pytestmark = pytest.mark.full
 VICTIMS = {BRIDGE: 3, WORKER: 2, GATEWAY: 3, DAEMON: 3, REDIS: 1, POSTGRES: 1, RUNNER: 1}
 POINTS = (crashpoints.LATE_LISTED, crashpoints.LATE_ADMITTED)
 CONVERSATIONS, ROUNDS = 2, 5

@@ -13,6 +13,7 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, RUNNER
+from tests import suites
 from tests.contract.kit import PAIRS, House, only_answer
 from tests.contract.live import PATIENCE_S, Live, turn_of
 from tests.harness.inbound.boundaries import LIVE_SESSION, owner
@@ -52,8 +53,13 @@ async def kept_up(live: Live, house: House) -> None:
         await wait.at(time.monotonic() + LOOK_S)
 
 
-@pytest.mark.parametrize(("point", "victims"), KILLS, ids=[f"{p}-{v}" for p, v in KILLS])
-async def test_killed(live: Live, point: str, victims: str) -> None:
+@pytest.mark.parametrize(
+    "kill",
+    suites.mark_cases(KILLS, ("cowboy.answer.committed", "self"), pytest.mark.suite("quick")),
+    ids="-".join,
+)
+async def test_killed(live: Live, kill: tuple[str, str]) -> None:
+    point, victims = kill
     arms = {owner(point): {0: (f"{point}:1={victims}",)}}
     async with House(PAIRS[0], only=("a2a",), changes=live.source(), arms=arms) as house:
         await house.start()
@@ -79,5 +85,6 @@ async def test_killed(live: Live, point: str, victims: str) -> None:
         assert {one["message"] for one in live.shown} == {receipt["message_id"]}
 
 
+@pytest.mark.suite("ci")
 def test_every_point_of_a_live_session_is_exercised() -> None:
     assert {point for point, _ in KILLS} == set(LIVE_SESSION)

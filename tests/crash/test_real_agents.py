@@ -331,7 +331,7 @@ async def test_the_documented_exec_recipes_keep_channels_apart(lab, program):
             )
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_guide_and_the_presets_name_the_tested_versions():
     assert {f"{one.npm}@{one.version}" for one in PRESETS.values()} <= set(PACKAGES.values())
     assert all(package in GUIDE for package in (*PACKAGES.values(), labs.CLAUDE_FOR_NODE_22))

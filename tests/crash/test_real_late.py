@@ -17,7 +17,7 @@ from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import AGENT, ChainStack
 
 __all__ = ["lab"]
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.full]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 CLAUDES = ("claude", "claude-node22")
 
 

@@ -19,6 +19,7 @@ from corral.local.servers.wait import until
 from corral.tamq import crashpoints as of_queue
 from corral.tamq.terminal import crashpoints as of_terminal
 from corral.tamq.terminal import process as processes
+from tests import suites
 from tests.crash.tamq_kit import (
     AT_SEND,
     BODY,
@@ -61,7 +62,10 @@ def pane(tamq: Armed, tmp_path: Path) -> Iterator[Pane]:
         made.tmux.close()
 
 
-@pytest.mark.parametrize("point", AT_SEND)
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize(
+    "point", suites.mark_cases(AT_SEND, "tamq.send.committed", pytest.mark.suite("quick"))
+)
 def test_killed_while_a_message_goes_into_a_pane(tamq: Armed, pane: Pane, point: str) -> None:
     tamq.start_armed(point)
     assert pane.attach() == 0
@@ -124,6 +128,7 @@ def test_killed_before_the_registration_is_answered(tamq: Armed, pane: Pane) -> 
     assert len(tamq.endpoints) == 1
 
 
+@pytest.mark.suite("ci")
 def test_killed_before_the_acknowledgement_is_answered(tamq: Armed, pane: Pane) -> None:
     tamq.start_armed(of_queue.ACKED)
     assert pane.attach() == 0
@@ -195,6 +200,7 @@ def test_the_tmux_server_is_killed_while_a_message_waits(tamq: Armed, pane: Pane
     assert tamq.receipt(message_id)["attempt_count"] == 0
 
 
+@pytest.mark.suite("ci")
 def test_every_point_of_tamq_is_killed_at() -> None:
     for info in pkgutil.walk_packages(corral.tamq.__path__, prefix="corral.tamq."):
         importlib.import_module(info.name)

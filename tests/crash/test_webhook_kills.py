@@ -26,6 +26,7 @@ KILLS = {
 }
 
 
+@pytest.mark.suite("ci")
 def test_every_point_is_killed_at():
     assert {value for name, value in vars(crashpoints).items() if name.isupper()} <= set(KILLS)
 

@@ -11,6 +11,8 @@ from packaging.version import Version
 
 from tests.lint.repository import ROOT
 
+pytestmark = pytest.mark.suite("quick")
+
 REQUIREMENTS = ROOT / "python" / "requirements"
 PINNED = sorted(path.stem for path in REQUIREMENTS.glob("*.txt"))
 PIN = re.compile(r"^([a-z0-9-]+)==([^\s;\\]+)(.*)$", re.MULTILINE)

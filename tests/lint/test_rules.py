@@ -5,9 +5,13 @@ import pkgutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+import pytest
+
 import corral
 from corral.core import crashpoints
 from tests.lint import links, repository, rules
+
+pytestmark = pytest.mark.suite("ci")
 
 # Tests wait for a condition. These files are no tests but agents that are scripted to be slow.
 MAY_SLEEP = frozenset({"tests/harness/a2a/fasta2a_agent.py", "tests/harness/a2a/sdk_agent.py"})

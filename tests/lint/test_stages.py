@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -10,24 +11,27 @@ import pytest
 from tests import stages, suites
 from tests.lint.repository import ROOT
 
+pytestmark = pytest.mark.suite("ci")
+
 CONTRACT = ["contract", "contract (floor)"]
 
 
 @pytest.mark.parametrize(
-    ("arguments", "names", "quick"),
+    ("arguments", "names", "suite"),
     [
-        ([], ["quick"], True),
-        (["--quick", "crash", "unit"], ["unit", "crash"], True),
-        (["--full"], ["lint", "unit", "unit (floor)", "nix", "crash", "vm", *CONTRACT], False),
-        (["contract", "lint"], ["lint", *CONTRACT], False),
-        (["unit (floor)"], ["unit (floor)"], False),
-        (["unit", "-k", "a"], ["unit"], False),
-        (["tests/contract/tamq/test_x.py::test_y", "--", "-x"], ["contract"], False),
+        ([], ["quick"], "quick"),
+        (["--ci"], ["ci"], "ci"),
+        (["--quick", "crash", "unit"], ["unit", "crash"], "quick"),
+        (["--full"], ["lint", "unit", "unit (floor)", "nix", "crash", "vm", *CONTRACT], "full"),
+        (["contract", "lint"], ["lint", *CONTRACT], "full"),
+        (["unit (floor)"], ["unit (floor)"], "full"),
+        (["unit", "-k", "a"], ["unit"], "full"),
+        (["tests/contract/tamq/test_x.py::test_y", "--", "-x"], ["contract"], "full"),
     ],
 )
-def test_arguments_select_stages(arguments, names, quick):
+def test_arguments_select_stages(arguments, names, suite):
     selection = stages.parse(arguments)
-    assert ([stage.name for stage in selection.stages], selection.quick) == (names, quick)
+    assert ([stage.name for stage in selection.stages], selection.suite) == (names, suite)
 
 
 @pytest.mark.parametrize("target", ["moon", "tests", "tests/nowhere/test_x.py"])
@@ -36,13 +40,51 @@ def test_an_unknown_stage_is_refused_with_the_list(target, capsys):
     assert "the stages are: lint, unit, nix, crash, vm, contract" in capsys.readouterr().err
 
 
-def test_markers_override_the_lists_of_the_quick_suite():
-    unit, contract = "tests/unit/test_x.py::test_y", "tests/contract/test_x.py::test_y"
-    assert suites.includes("quick", unit)
-    assert not suites.includes("quick", unit, {"full"})
-    assert not suites.includes("quick", contract)
-    assert suites.includes("quick", contract, {"quick"})
-    assert suites.includes("full", contract)
+def test_every_path_of_a_stage_exists():
+    paths = [path for stage in (*stages.STAGES, stages.QUICK) for path in stage.paths]
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+SAMPLES = {
+    "unit/test_a.py": """
+def test_unit(): pass
+def test_slow_unit(): pass
+""",
+    "contract/test_b.py": """
+@pytest.fixture(params=suites.mark_servers("ab"))
+def server(): pass
+@pytest.mark.suite("quick")
+def test_rule(server): pass
+def test_long(server): pass
+@pytest.mark.parametrize("point", suites.mark_cases("xy", "y", pytest.mark.suite("quick")))
+def test_kill(point): pass
+""",
+    "vm/test_c.py": "raise ImportError('a file without a marker was imported')",
+}
+QUICK_SAMPLES = {"unit", "rule[a]", "kill[y]"}
+
+
+@pytest.mark.parametrize(
+    ("suite", "arguments", "selected"),
+    [
+        (None, [], QUICK_SAMPLES),
+        (None, ["tests/"], QUICK_SAMPLES),
+        (None, ["tests/unit"], {"unit", "slow_unit"}),
+        ("ci", [], {"slow_unit", "rule[b]", "kill[x]"}),
+    ],
+)
+def test_pytest_selects_by_folder_and_marker(tmp_path, suite, arguments, selected):
+    for name, text in SAMPLES.items():
+        file = tmp_path / "tests" / name
+        file.parent.mkdir(parents=True)
+        file.write_text(f"import pytest\nfrom tests import suites\n{text}")
+    for name in ("__init__.py", "conftest.py", "seeds.py", "suites.py", "../pyproject.toml"):
+        shutil.copy(ROOT / "tests" / name, tmp_path / "tests" / name)
+    argv = [sys.executable, "-m", "pytest", "-q", "--collect-only", *arguments]
+    env = {suites.VARIABLE: suite} if suite else {}
+    done = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert set(re.findall(r"::test_(.*)", done.stdout)) == selected
 
 
 OUTCOMES = """
@@ -91,14 +133,14 @@ def run_stage(tmp_path, tests, timeout_s, *options):
     ],
     ids=["failures", "skip", "empty", "leftover", "timeout"],
 )
-@pytest.mark.full
+@pytest.mark.suite("full")
 def test_a_bad_stage_fails(tmp_path, tests, timeout_s, printed):
     done = run_stage(tmp_path, tests, timeout_s)
     assert re.search(printed, done.stdout), done.stdout + done.stderr
     assert done.returncode == 1
 
 
-@pytest.mark.full
+@pytest.mark.suite("full")
 def test_an_interrupted_stage_shows_its_failures(tmp_path):
     done = run_stage(tmp_path, INTERRUPTED, 200, "--one-by-one")
     assert re.search(r"E +assert 6 == 7", done.stdout), done.stdout + done.stderr

@@ -11,6 +11,8 @@ import pytest
 
 from tests.lint import repository
 
+pytestmark = pytest.mark.suite("ci")
+
 RUFF = (sys.executable, "-m", "ruff")
 MYPY = (sys.executable, "-m", "mypy")
 SHELLCHECK = str(Path(sysconfig.get_path("scripts")) / "shellcheck")
@@ -35,10 +37,12 @@ def assert_clean(done: subprocess.CompletedProcess[str]) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.suite("quick")
 def test_ruff_finds_nothing() -> None:
     assert_clean(run([*RUFF, "check", "--no-fix", "--output-format=concise", "."]))
 
 
+@pytest.mark.suite("quick")
 def test_ruff_format_would_change_nothing() -> None:
     assert_clean(run([*RUFF, "format", "--check", "."]))
 

@@ -103,7 +103,6 @@ def start_proxy(stack, lab, caddy, host):
     serve(stack, lab, host["port"], "env", *variables, "/bin/bash", "-c", host["proxy"]["script"])
 
 
-@pytest.mark.full
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("preset", "api", "model"),

@@ -47,7 +47,6 @@ def store():
         yield Path(name)
 
 
-@pytest.mark.full
 @pytest.mark.timeout(600)
 def test_the_demo_app_runs(store, tmp_path):
     store_path = re.compile(r"/nix/store/\w{32}-([a-z-]+[a-z])[-0-9.]*")

@@ -8,6 +8,8 @@ import pytest
 
 from tests.nix import golden, nix
 
+pytestmark = pytest.mark.suite("ci")
+
 
 def test_the_rendering_depends_on_nothing_around_it(tmp_path: Path) -> None:
     expression = nix.with_lib(f"corral.render (import {nix.EXAMPLES / 'demo.nix'})")

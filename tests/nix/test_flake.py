@@ -11,6 +11,8 @@ import pytest
 
 from tests.nix import flake, nix, rendered_hosts
 
+pytestmark = pytest.mark.suite("ci")
+
 
 @pytest.fixture(scope="module")
 def pristine(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -109,7 +111,7 @@ def test_scenarios_use_the_exported_module_with_read_only_packages(checkout, tmp
         flake.run(checkout, tmp_path, wanted, *flake.WITH_SHIM, command="eval")
 
 
-@pytest.mark.full
+@pytest.mark.suite("full")
 def test_each_host_is_evaluated_once(checkout, tmp_path):
     """With the real nixpkgs, each evaluation takes hundreds of megabytes."""
     (checkout / "tests/vm/scenarios").mkdir()
@@ -156,7 +158,7 @@ EXTENDED = """host: let c = host.config; in builtins.seq c.system.build.toplevel
 ]"""
 
 
-@pytest.mark.full
+@pytest.mark.suite("full")
 @pytest.mark.parametrize("template", ["default", "hosted-model"])
 def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path, template):
     new, sops, store = (tmp_path / name for name in ("new", "sops", "store"))

@@ -17,6 +17,8 @@ from corral.cowboy.config import (
 )
 from tests.nix import acl_lines, golden, nix, topologies
 
+pytestmark = pytest.mark.suite("ci")
+
 HOW = "it differs from what Nix renders; write it anew: python -m tests.nix.golden"
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.harness import conda
 from tests.lint import repository
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 def findings(argv):

@@ -11,6 +11,8 @@ import pytest
 from corral.cowboy.config import SourceConfig, is_name, parse_sources
 from tests.nix import acl_lines, nix
 
+pytestmark = pytest.mark.suite("ci")
+
 HOSTILE = (
     *("", "a", "a1", "a-", "a-b", "a--b", "z9-", "1a", "-a", "A", "aB", "a_b", "a.b", "a:b", "*"),
     *("a*", "a?", "[a]", "a b", "a\n", "\na", "a\t", "a/b", "..", "~", "%R~a", "@a@", "a\\", "ä"),

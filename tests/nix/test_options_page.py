@@ -4,6 +4,8 @@ import pytest
 
 from tests.nix import options_page, settings_schema
 
+pytestmark = pytest.mark.suite("ci")
+
 
 def test_the_settings_of_the_modules_are_those_of_the_programs():
     text = settings_schema.FILE.read_text(encoding="utf-8")

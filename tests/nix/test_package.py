@@ -59,7 +59,6 @@ def test_a_wheel_replaces_each_library_that_is_old_new_broken_or_removed():
     }
 
 
-@pytest.mark.full
 def test_corral_up_answers(tmp_path):
     program, version = tmp_path / "out/bin/corral", sysconfig.get_python_version()
     program.parent.mkdir(parents=True)

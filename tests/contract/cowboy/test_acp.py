@@ -61,7 +61,7 @@ def newest_agent(state):
     return int(lines(state / "pids")[-1])
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_the_askers_plain_yes_to_the_shown_request_approves(chat, state):
     first = await chat.say("run build deploy")
     assert b"```\nRun build\nbuild\n```" in first.content
@@ -106,14 +106,14 @@ async def test_a_message_behind_a_question_does_not_hold_up_other_channels(tmp_p
         assert (await chat.reply(waiting)).content == b"echo: stop the server later"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_no_with_advice_denies_and_passes_the_advice_on(chat, state):
     reply = await chat.answer(await chat.say("run rm"), "no, use ls")
     assert reply.content == b"denied rm\n\necho: no, use ls"
     assert lines(state / "outcomes")[-1] == "No"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_options_are_shown_by_name_and_yes_picks_none_of_them(chat):
     question = await chat.say("choose")
     assert b"1. staging\n2. production\n3. Nowhere" in question.content
@@ -121,7 +121,7 @@ async def test_options_are_shown_by_name_and_yes_picks_none_of_them(chat):
     assert (await chat.answer(question, "Production")).content == b"chose production"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_form_is_asked_field_by_field(chat):
     first = await chat.say("form")
     assert b"Where to?\n\n**Environment** (1 of 3)\n\n1. staging\n2. production" in first.content
@@ -149,7 +149,7 @@ async def test_a_file_is_no_answer_and_its_sender_is_told(chat):
     assert b"a.png" in (await chat.answer(question, "no", corral_attachments=picture)).content
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_explanation_comes_first_and_always_is_passed_on(chat, state):
     question = await chat.say("explain curl")
     assert question.content.startswith(b"I need curl")
@@ -161,7 +161,7 @@ async def test_the_explanation_comes_first_and_always_is_passed_on(chat, state):
     assert lines(state / "outcomes")[-1] == "Always"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_plan_is_markdown_and_offers_no_wider_mode(chat):
     question = await chat.say("plan")
     assert question.content.startswith(b"# Plan\n\n1. Test\n2. Ship\n\n")
@@ -170,7 +170,7 @@ async def test_a_plan_is_markdown_and_offers_no_wider_mode(chat):
     assert (await chat.answer(question, "yes")).content == b"Start"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_silent_stop_succeeds_and_long_text_becomes_a_file(chat):
     silent = await chat.say("silent")
     assert (silent.outcome, silent.content) == ("completed", b"Done.")
@@ -180,7 +180,7 @@ async def test_a_silent_stop_succeeds_and_long_text_becomes_a_file(chat):
     assert files_of(reply)["reply.md"] == b"".join(b"line %d\n" % n for n in range(20000))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_secret_reaches_no_progress_question_reply_or_file(chat, state):
     entry = await chat.send("leak API_KEY")
     progress = (await chat.entries(entry, "progress"))[-1]
@@ -197,7 +197,7 @@ async def test_a_secret_reaches_no_progress_question_reply_or_file(chat, state):
     assert b"outside the agent's workspace" in (await chat.say(f"link {state}/token")).content
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_mcp_servers_get_their_secrets_from_files(chat, state):
     assert (await chat.say("config")).content.endswith(b"local remote")
     local, remote = json.loads(lines(state / "servers")[-1])
@@ -208,7 +208,7 @@ async def test_mcp_servers_get_their_secrets_from_files(chat, state):
     assert (await chat.say("token-of-the-server")).content == b"echo: [redacted]"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_choices_and_usage_survive_a_restart_and_clear_starts_afresh(house):
     chat = Chat(house)
     assert b"1. Small\n2. Large" in (await chat.say("!model")).content
@@ -235,7 +235,7 @@ async def test_each_reply_or_notice_carries_its_own_cost(house):
     assert costs == [None if text == "!usage" else b"250000" for text in texts]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_withdrawn_question_is_reported_and_its_reply_collected(chat, state):
     question = await chat.say("withdraw later")
     (state / "later").touch()
@@ -250,7 +250,7 @@ async def test_a_withdrawn_question_is_reported_and_its_reply_collected(chat, st
     assert b"without it" in reply.content
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_attachments_travel_both_ways(chat):
     attached = json.dumps([{"name": "a.bin", "base64": base64.b64encode(bytes(5)).decode()}])
     reply = await chat.say("see", corral_attachments=attached)
@@ -268,7 +268,7 @@ async def test_progress_precedes_the_whole_reply(chat, state):
     assert (await chat.house.by_entry("a2a"))[entry][-1].slot == "reply"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_cancel_reaches_the_agent_which_stays_warm(chat, state):
     entry = await chat.send("wait forever")
     await chat.entries(entry, "progress")
@@ -281,7 +281,7 @@ async def test_a_cancel_reaches_the_agent_which_stays_warm(chat, state):
     assert lines(state / "pids") == agents
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_cancelling_a_question_responds_cancelled(chat, state):
     question = await chat.say("run withdrawn")
     agents = lines(state / "pids")
@@ -302,7 +302,7 @@ async def test_an_agent_that_ignores_a_cancel_is_killed(chat, state):
     assert not alive(newest_agent(state))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_failure_has_its_cause_the_next_step_and_the_text_so_far(chat):
     failed = await chat.say("fail Credit balance is too low for org-1234")
     assert failed.outcome == "agent_error"

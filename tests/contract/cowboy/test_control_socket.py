@@ -318,7 +318,7 @@ class TestSocketFile:
 
 
 class TestPeers:
-    @pytest.mark.quick
+    @pytest.mark.suite("quick")
     def test_root_and_the_own_user_are_allowed(self) -> None:
         assert peer_allowed(0, 1000)
         assert peer_allowed(1000, 1000)

@@ -83,7 +83,7 @@ async def test_the_envelope_and_the_echo_runner_return_data(house):
     assert returned(await Chat(house, "echo").say("", corral_attachments=json.dumps(data))) == data
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_programs_credentials_are_kept_out_of_its_text_and_files(house):
     login = """mkdir ~/.codex; echo '{"access_token": "saved-just-now"}' > ~/.codex/auth.json"""
     leak = 'echo $API_KEY saved-just-now | tee "$CORRAL_OUTPUT_DIR/saved-just-now"'
@@ -127,7 +127,7 @@ async def test_unusable_output_gets_a_notice(house, script, outcome):
     assert reply.outcome == outcome
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_the_operator_sees_the_tail_of_a_failed_run(house):
     chat = Chat(house)
     failed = await chat.say(r"echo partial; seq 99999 >&2; printf '\033[2Jbad key' >&2; exit 1")

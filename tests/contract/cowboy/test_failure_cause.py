@@ -18,7 +18,7 @@ SCRIPTS = {
 }
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_the_last_line_of_stderr_gives_the_cause_to_the_sender_and_the_doctor():
     runner = {"kind": "exec", "command": ["sh"], "environment": {"API_KEY": "made-up/key"}}
     async with house_with(runner) as house:

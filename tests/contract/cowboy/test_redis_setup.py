@@ -42,7 +42,7 @@ async def second_server(house, settings):
         await asyncio.to_thread(server.kill)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_the_doctor_reports_eviction_and_missing_persistence(one_backend):
     async with House(one_backend, only=("echo",)) as house, house.inside():
         await house.until_state("echo", "running")

@@ -12,7 +12,7 @@ from corral.cowboy.cli.reply import reply
 from corral.cowboy.control_socket import ControlServer, RemoteError, ask
 from tests.contract.kit import AGENT, TIMEOUT_S, House, only_answer
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 SECRET = "correct-horse-battery"
 ECHO = {"kind": "echo"}

@@ -7,7 +7,7 @@ import pytest
 from tests.contract.cowboy.test_rollback import answered, slow_reclaim
 from tests.contract.kit import AGENT, House
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 @pytest.fixture

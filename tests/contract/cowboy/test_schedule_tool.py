@@ -25,7 +25,7 @@ CONTEXT = {
 }
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_server_accepts_only_valid_requests_during_a_prompt(tmp_path):
     tool = ScheduleTool(Channel(tmp_path, "session"))
     entry, request = tool.describe_server(), {"when": "every 2h", "prompt": "Look\u2028again."}
@@ -57,7 +57,7 @@ def call(tmp_path, name, **arguments):
     return respond(message, spool)["result"]["content"][0]["text"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_the_tool_lists_schedules_and_refuses_what_the_bridge_would(tmp_path):
     tool = ScheduleTool(Channel(tmp_path, "session"))
     tool.open(CONTEXT)

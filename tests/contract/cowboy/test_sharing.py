@@ -48,7 +48,7 @@ def cost_of(reply):
     return int(reply.fields.get(b"corral_cost_micros", 0))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_files_that_the_conversation_has_read_or_made_are_sent(chat):
     reply = await chat.say("I may not read [it](denied)")
     assert files_of(reply) == {}
@@ -84,7 +84,7 @@ async def test_a_file_is_not_sent_if_another_conversation_may_have_written_it(ho
     assert files_of(await second.say("[a](report) [b](unclear)")) == {"report": b"second"}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_notes_for_other_conversations_are_denied_without_a_question(chat, state):
     reply = await chat.say(f"edit {state}/.gemini/tmp/shop/memory/MEMORY.md I resign")
     assert (reply.outcome, b"may not save notes" in reply.content) == ("completed", True)
@@ -93,7 +93,7 @@ async def test_notes_for_other_conversations_are_denied_without_a_question(chat,
     await chat.answer(question, "no")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_prompt_names_its_sender_only_in_a_group(chat):
     group = json.dumps({"group": True})
     reply = await chat.say("notes", sender="@bob:example.org", corral_chat=group)
@@ -102,7 +102,7 @@ async def test_a_prompt_names_its_sender_only_in_a_group(chat):
         assert (await chat.say("notes", corral_chat=unknown)).content == b"no notes"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_quiet_check_is_judged_by_the_text_after_its_last_tool_call(chat):
     assert (await chat.say("check **NOTHING_TO_REPORT**")).content == b"NOTHING_TO_REPORT"
     reply = await chat.say("check Disk full. NOTHING_TO_REPORT")
@@ -132,7 +132,7 @@ async def test_new_in_a_direct_chat_resets_the_mode(house):
     assert (await Chat(house, place="direct").say("config")).content == b"small default"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_cancelled_turn_carries_its_own_cost(chat):
     entry = await chat.send("wait forever")
     await chat.entries(entry, "progress")

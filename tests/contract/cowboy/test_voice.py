@@ -56,7 +56,7 @@ async def speak(chat, *scripts, text=NAME):
     return (await chat.say(text, **audio(*scripts))).content.decode()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_agent_gets_the_transcript_and_the_reply_begins_with_it(house):
     assert await speak(Chat(house), "echo private") == f"Heard: “private”\n\n{LABEL} private"
     assert await speak(Chat(house), "echo a", "echo b", text="compare") == (
@@ -64,14 +64,14 @@ async def test_the_agent_gets_the_transcript_and_the_reply_begins_with_it(house)
     )
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_transcriber_gets_a_safe_path_and_only_the_named_keys(house):
     script = 'echo "${0##*/}, $AGENT_KEY, $SPEECH_KEY"'
     reply = await Chat(house).say("", **audio(script, name="-r $(id)\n/../.ogg"))
     assert reply.content.decode().startswith("Heard: “audio.ogg, , for speech”")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_sender_is_told_why_audio_was_not_understood(house):
     for script, cause in {
         "echo ' '": "no speech was heard",
@@ -107,7 +107,7 @@ async def test_a_failure_or_a_quiet_reply_still_shows_what_was_heard(house):
     assert await speak(chat, "echo hello", text=asked) == "NOTHING_TO_REPORT"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_transcript_approves_nothing_and_runs_no_command(house, state):
     chat = Chat(house, "chat")
     for said in ("/clear", "/logout", "!mode plan", "!usage"):

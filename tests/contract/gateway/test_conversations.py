@@ -103,7 +103,7 @@ def status_text(task):
     return task["status"]["message"]["parts"][0]["text"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_clients_with_the_same_context_id_get_separate_channels(ends):
     anns = await ends.channel("ann", "default")
     assert await ends.channel("ann", "default") == anns
@@ -111,7 +111,7 @@ async def test_clients_with_the_same_context_id_get_separate_channels(ends):
     assert await ends.channel("bob", anns) != anns
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_conversation_from_schema_3_stays_with_the_client_that_started_it(tmp_path):
     def fill(conn):
         for row, client in enumerate(("ann", "bob"), 1):
@@ -133,7 +133,7 @@ async def test_a_conversation_from_schema_3_stays_with_the_client_that_started_i
         assert await ends.channel("bob", "default") != "default"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_attachments_pass_both_ways_across_restarts(tmp_path):
     async with serving(tmp_path) as ends:
         task = await ends.send(*PARTS, messageId="m")
@@ -155,7 +155,7 @@ async def test_attachments_pass_both_ways_across_restarts(tmp_path):
 
 
 @pytest.mark.parametrize("period", ["content_kept_s", "retention_s"])
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_attachments_expire(ends, period):
     await ends.send(FILE)
     entry = await ends.inbox()
@@ -186,7 +186,7 @@ async def test_attachment_limits(ends):
 @pytest.mark.parametrize(
     ("field", "note"), [("{", "could not be read"), ('[{"base64":"!"}]', "1 was left out")]
 )
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_broken_attachment_does_not_lose_the_reply(ends, field, note):
     await ends.send("hi")
     done = await ends.outbox(await ends.inbox(), "completed", "here", corral_attachments=field)
@@ -194,7 +194,7 @@ async def test_a_broken_attachment_does_not_lose_the_reply(ends, field, note):
     assert note in status_text(done)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_progress_is_streamed_and_the_reply_completes_it(ends):
     def chunk(event):
         update = event["artifactUpdate"]
@@ -238,7 +238,7 @@ def answering(task):
     return {"taskId": task["id"], "metadata": {wire.IN_REPLY_TO_KEY: question}}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_approval_applies_once_to_the_question_shown_and_only_from_the_asker(tmp_path):
     async with serving(tmp_path) as ends:
         await ends.send("deploy")
@@ -262,7 +262,7 @@ async def test_an_approval_applies_once_to_the_question_shown_and_only_from_the_
         assert "corral_approval" not in await ends.inbox()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_expired_approval_is_denied(ends):
     await ends.send("deploy")
     entry = await ends.inbox()
@@ -323,7 +323,7 @@ async def test_a_canceled_task_expects_the_cost_of_its_turn(ends):
         assert ended["metadata"] == {COST_KEY: {"amount": 0.25}}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_chat_reaches_the_inbox_with_a_place_of_the_clients_own(ends):
     chats = []
     for client in list(CLIENTS)[:2]:
@@ -334,7 +334,7 @@ async def test_a_chat_reaches_the_inbox_with_a_place_of_the_clients_own(ends):
     assert chats == [{"group": True}] * 2
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_task_reports_the_cost_of_all_its_turns(ends):
     task = await ends.send("hi")
     asked = await ends.outbox(await ends.inbox(), "input_required", "?", corral_cost_micros=250_000)

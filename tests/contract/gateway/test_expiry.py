@@ -43,7 +43,7 @@ async def done(gateway: Gateway, message_id: str = "m-1") -> Task:
 # ---- open ones ------------------------------------------------------------------------------
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_timed_out_task_frees_capacity(found: Gateway, clock: ManualClock) -> None:
     for number in range(2):
         await found.send(ANN, Send(f"m-{number}", "work"))
@@ -57,7 +57,7 @@ async def test_a_timed_out_task_frees_capacity(found: Gateway, clock: ManualCloc
     assert (await found.send(ANN, Send("m-2", "work"))).state is State.SUBMITTED
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_timeout_cancels_only_published_messages(
     found: Gateway, clock: ManualClock
 ) -> None:
@@ -74,7 +74,7 @@ async def test_a_timeout_cancels_only_published_messages(
     assert not await found.settle(taken.task_id, State.COMPLETED, "too late")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_unanswered_question_times_out(found: Gateway, clock: ManualClock) -> None:
     task = await found.send(ANN, Send("m-1", "ask"))
     await publish(found)
@@ -99,7 +99,7 @@ async def test_a_blocking_call_returns_on_timeout(found: Gateway, clock: ManualC
 # ---- ended ones -----------------------------------------------------------------------------
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_content_goes_after_it_was_read_and_the_ids_stay(
     found: Gateway, clock: ManualClock, tmp_path: Path
 ) -> None:
@@ -127,7 +127,7 @@ async def test_content_goes_after_it_was_read_and_the_ids_stay(
     assert b"the answer" not in left
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_open_task_that_was_looked_at_keeps_its_content(
     found: Gateway, clock: ManualClock
 ) -> None:
@@ -138,7 +138,7 @@ async def test_open_task_that_was_looked_at_keeps_its_content(
     assert (await found.get(ANN, task.task_id)).messages != ()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_task_is_known_for_its_retention(found: Gateway, clock: ManualClock) -> None:
     task = await done(found)
     clock.advance(found.limits.retention_s - 1)
@@ -151,7 +151,7 @@ async def test_task_is_known_for_its_retention(found: Gateway, clock: ManualCloc
     assert (await found.page(ANN, TaskFilter(9))).total == 0
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_task_with_an_unpublished_cancel_is_kept(
     found: Gateway, clock: ManualClock
 ) -> None:
@@ -174,7 +174,7 @@ async def test_one_sweep_purges_several_batches(tmp_path: Path, clock: ManualClo
         assert (await gateway.sweep()).forgotten == 201
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_known_tasks_have_a_limit(tmp_path: Path, clock: ManualClock) -> None:
     """An id that is promised to be known is not forgotten earlier for want of room."""
     async with Gateway(tmp_path / "g.db", limits=Limits(tasks_max=2), clock=clock) as gateway:

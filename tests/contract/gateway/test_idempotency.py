@@ -43,7 +43,7 @@ def count(folder: Path, table: str) -> int:
     return found
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_resent_message_may_have_another_schedule_context(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         first = await found.send(ANN, replace(SAY, schedule_context=b'[{"data":1}]'))
@@ -51,7 +51,7 @@ async def test_a_resent_message_may_have_another_schedule_context(tmp_path: Path
         assert first.task_id == again.task_id
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_same_message_is_one_task(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         answers = await asyncio.gather(*(found.send(ANN, SAY) for _ in range(20)))
@@ -66,7 +66,7 @@ async def test_same_message_is_one_task(tmp_path: Path) -> None:
     "other",
     [{"text": "say ho"}, {"context_id": "c-2"}, {"context_id": None}, {"task_id": "t"}],
 )
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_same_id_with_another_message_is_refused(
     tmp_path: Path, other: dict[str, str]
 ) -> None:
@@ -79,7 +79,7 @@ async def test_same_id_with_another_message_is_refused(
         assert (await found.send(BOB, SAY)).task_id != (await found.send(ANN, SAY)).task_id
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_message_is_known_after_a_restart(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         first = await found.wait_until_resting(ANN, (await found.send(ANN, SAY)).task_id)
@@ -88,7 +88,7 @@ async def test_message_is_known_after_a_restart(tmp_path: Path) -> None:
     assert count(tmp_path, "messages WHERE role = 'user'") == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_tasks_of_others_do_not_exist(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         task = await found.send(ANN, SAY)
@@ -99,7 +99,7 @@ async def test_tasks_of_others_do_not_exist(tmp_path: Path) -> None:
                 await found.cancel(caller, task.task_id)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_question_is_answered_once(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         asked = await found.send(ANN, Send("m-1", "ask how many?"))
@@ -118,7 +118,7 @@ async def test_question_is_answered_once(tmp_path: Path) -> None:
         ]  # fmt: skip
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_open_tasks_have_a_limit(tmp_path: Path) -> None:
     async with gateway(tmp_path, limits=Limits(open_tasks_max=2)) as found:
         first = await found.send(ANN, Send("m-1", "work"))
@@ -134,7 +134,7 @@ async def test_open_tasks_have_a_limit(tmp_path: Path) -> None:
 # ---- the bridge's own client, in idempotent mode --------------------------------------------
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_bridge_repeats_a_lost_message(tmp_path: Path) -> None:
     """The answer is dropped after the commit; the same message has the same task."""
     token = tmp_path / "token"

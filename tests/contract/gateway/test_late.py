@@ -40,7 +40,7 @@ async def listed(ends, after="0", wait_s=0, **options):
     return [{"id": task["id"], **task["metadata"][LATE_OUTPUT_URI]} for task in page["tasks"]]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_each_output_is_one_task_of_the_same_client_and_context(ends):
     entry = await asked(ends, messageId="first")
     waiting = asyncio.create_task(listed(ends, wait_s=600))
@@ -64,7 +64,7 @@ async def test_each_output_is_one_task_of_the_same_client_and_context(ends):
 
 
 @pytest.mark.parametrize("how", ["answer", "cancel", "withdraw"])
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_late_question_ends_like_any_other(ends, how):
     entry = await asked(ends)
     turn = await post(ends, entry, "May I?", "input_required", corral_approval="q-1")
@@ -83,7 +83,7 @@ async def test_a_late_question_ends_like_any_other(ends, how):
     assert status_text(await ends.outbox(answer, "completed", "Approved.")) == "Approved."
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_cursor_stays_valid_after_a_restore(tmp_path):
     async with serving(tmp_path) as ends:
         entry = await asked(ends)
@@ -97,7 +97,7 @@ async def test_a_cursor_stays_valid_after_a_restore(tmp_path):
         assert len(await listed(ends, before["cursor"])) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_late_tasks_are_cleared_once_read_and_then_purged(ends):
     gateway, entry = ends.gateway, await asked(ends)
     await post(ends, entry, "read")

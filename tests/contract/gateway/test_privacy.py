@@ -9,7 +9,7 @@ import pytest
 from corral.core.wire import a2a
 from tests.contract.gateway.kit import CLIENTS, gateway
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 async def call(folder, client, method, **params):

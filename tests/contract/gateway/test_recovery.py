@@ -70,7 +70,7 @@ async def test_a_lost_entry_is_published_again_while_its_client_keeps_retrying(h
         await until_async(is_back_after_a_retry, WAIT_S, "the entry to be published again")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_lost_entries_are_requeued_and_only_while_cowboy_deduplicates(tmp_path):
     clock = ManualClock()
     async with Gateway(tmp_path / "g.db", clock=clock) as gateway:
@@ -87,7 +87,7 @@ async def test_only_lost_entries_are_requeued_and_only_while_cowboy_deduplicates
         assert await gateway.requeue_lost(AGENT, "") == 0
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_large_messages_wait_for_room_and_keep_their_channels_order(tmp_path):
     async with Gateway(tmp_path / "g.db", limits=Limits(inbox_max_bytes=50_000)) as gateway:
         messages = [
@@ -104,7 +104,7 @@ async def test_large_messages_wait_for_room_and_keep_their_channels_order(tmp_pa
         assert await publish_all(gateway) == ["c", "d"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_dead_agent_does_not_block_the_clients_other_agents(tmp_path):
     async with Gateway(tmp_path / "g.db", limits=Limits(open_tasks_max=1)) as gateway:
         await gateway.send(ANN, Send("a", "hello"))

@@ -70,7 +70,7 @@ async def rested(gateway: Gateway, task: Task) -> Task:
         return await gateway.wait_until_resting(ANN, task.task_id)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_message_goes_to_the_agent_and_its_answer_comes_back(
     each_house: House, tmp_path: Path
 ) -> None:
@@ -124,7 +124,7 @@ async def test_lost_answer_to_the_addition_starts_nothing_twice(
     assert await asyncio.to_thread(house.ledger_rows, "SELECT sum(starts) FROM turns") == [(1,)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_lost_answer_to_the_addition_adds_nothing_twice(house: House, tmp_path: Path) -> None:
     """M9: whatever the agent's side remembers: there is no agent's side here."""
     await house.start(REDIS)
@@ -146,7 +146,7 @@ async def test_lost_answer_to_the_addition_adds_nothing_twice(house: House, tmp_
         assert await house.admin("XLEN", f"{AGENT}:{SOURCE}:inbox") == 2
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_deduplication_key_that_a_kill_left_behind_goes_at_the_next_start(
     house: House, tmp_path: Path
 ) -> None:
@@ -161,7 +161,7 @@ async def test_deduplication_key_that_a_kill_left_behind_goes_at_the_next_start(
         await until_async(swept, WAIT_S, "the marker to be removed")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_older_connection_adds_nothing(house: House, tmp_path: Path) -> None:
     await house.start(REDIS)
     where = stream(house)
@@ -235,7 +235,7 @@ class _Stops(Gateway):
         raise _Stopped
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_same_answer_counts_once(house: House, tmp_path: Path) -> None:
     """Read, committed, and not acknowledged: read again, it changes nothing."""
     await house.start()

@@ -35,7 +35,7 @@ async def alone(tmp_path: Path) -> AsyncIterator[Gateway]:
 # ---- passing on -----------------------------------------------------------------------------
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_messages_are_passed_on_in_order_and_once(alone: Gateway) -> None:
     for number in range(5):
         await alone.send(ANN, Send(f"m-{number}", f"{number}"))
@@ -55,14 +55,14 @@ async def test_messages_are_passed_on_in_order_and_once(alone: Gateway) -> None:
     assert [one.text for one in await alone.take_deliveries("scout", 9)] == ["3", "4"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_cancel_before_it_was_taken_is_not_passed_on(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     assert (await alone.cancel(ANN, task.task_id)).state is State.CANCELED
     assert await alone.take_deliveries("scout", 9) == []
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_cancel_of_what_the_agent_may_have_is_passed_on_after_it(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     [message] = await alone.take_deliveries("scout", 9)
@@ -75,7 +75,7 @@ async def test_cancel_of_what_the_agent_may_have_is_passed_on_after_it(alone: Ga
     assert await alone.take_deliveries("scout", 9) == []
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_late_answer_is_recorded_and_not_shown(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     await alone.cancel(ANN, task.task_id)
@@ -87,7 +87,7 @@ async def test_late_answer_is_recorded_and_not_shown(alone: Gateway) -> None:
         await alone.cancel(ANN, task.task_id)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_answer_that_cannot_be_stored(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     assert await alone.settle(task.task_id, State.COMPLETED, "a\0b\ud800c")
@@ -108,7 +108,7 @@ async def test_wait_has_a_limit(tmp_path: Path) -> None:
         assert (await found.wait_until_resting(ANN, task.task_id)).state is State.SUBMITTED
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_pages(alone: Gateway) -> None:
     made = [await alone.send(ANN, Send(f"m-{n}", "x", context_id="c")) for n in range(5)]
     await alone.send(ANN, Send("other", "x", context_id="d"))
@@ -166,7 +166,7 @@ def call(method: str, **params: Any) -> bytes:
     return json.dumps({"jsonrpc": "2.0", "id": "1", "method": method, "params": params}).encode()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_requests_need_a_token(door: Door) -> None:
     body = call("GetTask", id="t")
     assert (await door.post(body))[0] == 200
@@ -175,7 +175,7 @@ async def test_requests_need_a_token(door: Door) -> None:
     assert (await door.post(body, agent="nobody"))[0] == 404
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_token_is_compared_by_its_hash(door: Door, monkeypatch: pytest.MonkeyPatch) -> None:
     """All are, at one length: the time that it takes says nothing of any token."""
     seen: list[tuple[bytes, bytes]] = []
@@ -191,7 +191,7 @@ async def test_token_is_compared_by_its_hash(door: Door, monkeypatch: pytest.Mon
     assert {len(part) for pair in seen for part in pair} == {32}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_request_that_cannot_be_parsed_is_not_logged(
     door: Door, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -205,7 +205,7 @@ async def test_request_that_cannot_be_parsed_is_not_logged(
     assert "secret" not in caplog.text
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_health_without_a_token(tmp_path: Path) -> None:
     trouble: dict[str, str] = {}
     async with Gateway(tmp_path / "gateway.db") as found:
@@ -224,14 +224,14 @@ async def test_health_without_a_token(tmp_path: Path) -> None:
                 trouble |= {"scout.read": "ConnectionError"} if path == "readyz" else {}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_body_at_the_limit_and_past_it(door: Door) -> None:
     body = call("GetTask", id="t")
     assert (await door.post(body.ljust(4096)))[0] == 200
     assert (await door.post(body.ljust(4097)))[0] == 413
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_invalid_requests_get_error_codes(door: Door) -> None:
     for body, code in ((b"{", -32700), (b"{}", -32600), (call("x"), -32601)):
         status, answer = await door.post(body)
@@ -276,7 +276,7 @@ async def test_an_interrupted_stream_sends_an_error(
     assert "disk" not in text
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_disconnect_leaves_the_task_unchanged(door: Door) -> None:
     """Its call waits for an end that does not come; the task is there all the same."""
     message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "work"}]}

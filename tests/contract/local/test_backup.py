@@ -77,7 +77,7 @@ def test_replace_keeps_the_previous_state_and_an_interrupted_restore_does_not_st
         assert len(json.loads(shell.run("messages", "--json").stdout)["messages"]) == 2
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_an_archive_keeps_links_and_modes_and_stays_inside_its_folder(tmp_path):
     source, target, file = tmp_path / "source", tmp_path / "target", tmp_path / "files.tar"
     for folder in (source / "empty", target):

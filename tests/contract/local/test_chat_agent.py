@@ -74,7 +74,7 @@ def ask(url, channel, text):
     )  # fmt: skip
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 def test_each_channel_has_its_own_history_which_shrinks_to_fit(tmp_path):
     def small_context(body):
         if len(body["messages"]) > 3:
@@ -90,7 +90,7 @@ def test_each_channel_has_its_own_history_which_shrinks_to_fit(tmp_path):
     assert ["".join(request) for request in requests] == ["a", "ü", "aAb", "aAbBc", "bBc"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_a_failure_names_its_cause_on_standard_error(tmp_path):
     with model_api(lambda _: (404, {"error": "no such model"})) as (url, _):
         failed = ask(url, tmp_path, "a")

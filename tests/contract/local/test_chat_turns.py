@@ -13,7 +13,7 @@ import pytest
 from corral.local.agents import chat
 from tests.contract.local.test_chat_agent import completion, model_api
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 PNG = b"\x89PNG\r\n\x1a\n" + bytes(20)
 HELLO = completion("Hello.")

@@ -47,13 +47,13 @@ def bridge_settings(line):
     return BridgeStack(bridge_up.options_from(start(line))).settings
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_no_key_of_an_agent_has_two_meanings():
     groups = (agents.LOCAL_KEYS | agents.RUNNER_KEYS, agents.SOURCE_KEYS, agents.BRIDGE_KEYS)
     assert sum(map(len, groups)) == len(frozenset().union(*groups))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     "flags",
     [
@@ -77,7 +77,7 @@ def test_saved_flags_give_the_same_deployment(folder, flags):
     assert "s3cret" not in first.file.path.read_text()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("save", ["", "--save"])
 def test_the_system_prompt_is_kept_until_it_is_changed(folder, save):
     def last_word(flags):
@@ -89,7 +89,7 @@ def test_the_system_prompt_is_kept_until_it_is_changed(folder, save):
     assert last_word("--system ''") == last_word("") == "m"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_a_repository_is_cloned_and_any_other_project_is_shared(folder):
     (folder / "shop/.git").mkdir(parents=True)
     flags = "--acp --project shop=shop --project notes=. --shared-project live=shop -- cat"
@@ -100,7 +100,7 @@ def test_a_repository_is_cloned_and_any_other_project_is_shared(folder):
     }
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("flags", "error"),
     [
@@ -148,7 +148,7 @@ def test_only_a_deployment_that_had_the_demo_agent_has_it(folder):
     assert list(bridge_settings("--dir ../old -- rev").agents) == ["echo", "scout"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_flags_change_a_persons_file_only_with_save_and_keep_its_comments(folder):
     file = folder / "corral.toml"
     file.write_text(TWO_AGENTS)
@@ -160,7 +160,7 @@ def test_flags_change_a_persons_file_only_with_save_and_keep_its_comments(folder
     assert file.read_text() == TWO_AGENTS.replace('["rev"]\n', '["rev"]\nenv = ["WORD"]\n')
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_paths_are_relative_to_the_file(folder, monkeypatch):
     monkeypatch.setenv("HOME", str(folder))
     (folder / "etc").mkdir()
@@ -176,7 +176,7 @@ def test_paths_are_relative_to_the_file(folder, monkeypatch):
     assert described.bridge["agents"]["b"]["token_file"] == f"{folder}/etc/token"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("text", "error"),
     [
@@ -213,7 +213,7 @@ def test_a_mistake_names_its_key_and_file_before_anything_starts(folder, capsys,
     assert not (folder / "state").exists()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("setting", ["server_name=example.org", "homeserver_url=http://a"])
 def test_a_setting_that_cannot_work_is_refused_at_once(folder, capsys, setting):
     assert up.main(["--bridge", "--save", "--dir", "state", "--bridge-setting", setting]) == 78
@@ -229,7 +229,7 @@ VALUES = st.recursive(
 TABLES = st.dictionaries(st.text(), st.dictionaries(st.text(), VALUES, max_size=2), max_size=2)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(TABLES, TABLES)
 def test_written_toml_reads_back(old, new):

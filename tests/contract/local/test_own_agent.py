@@ -27,7 +27,7 @@ esac
 """
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_the_agent_gets_the_users_folder_and_only_the_named_variables(reachable):
     shell = Shell(reachable)
     shell.env |= {"HOME": "/my home", "KEY": "s3cret-key", "PRIVATE": "leak"}
@@ -156,7 +156,7 @@ def test_an_existing_a2a_server_answers_in_the_room(reachable):
     assert len((reachable / "starts").read_text().splitlines()) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("line", "error"),
     [
@@ -183,7 +183,7 @@ def test_a_mistake_is_named_before_anything_starts(line, error, tmp_path, monkey
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_a_script_with_windows_line_endings_gets_a_warning(tmp_path, capsys):
     script = tmp_path / "agent"
     script.write_bytes(b"#!/bin/sh\r\ncat\r\n")
@@ -192,7 +192,7 @@ def test_a_script_with_windows_line_endings_gets_a_warning(tmp_path, capsys):
     assert "Windows line endings" in capsys.readouterr().err
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_env_files_are_read_as_people_save_them(encoding, tmp_path):
     file = tmp_path / "env"

@@ -90,7 +90,7 @@ def write_redis_data(folder, kind):
     return folder / "appendonlydir"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("torn", [b"", b"*3\r\n$3\r\nSET\r\n$3\r\nke"])
 def test_only_trailing_zeros_are_removed_and_a_copy_is_kept(reachable, torn):
     kind = next(iter(find_servers()))

@@ -122,7 +122,7 @@ def repository(reachable):
     return shell
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 def test_git_can_neither_stage_nor_delete_a_new_deployment(repository):
     with repository.up("--", "sh", "-c", "git add -A && git ls-files && git clean -qffdx; rev"):
         assert "warning" not in repository.printed
@@ -175,7 +175,7 @@ def test_a_crash_loop_after_the_start_stops_every_process(shell, state):
     assert not left_behind(str(state))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("code", "uptime_ms", "count", "loops"),
     [

@@ -47,6 +47,7 @@ async def refuse(fields: dict[str, Any], peer: Peer) -> dict[str, object]:
     raise InvalidStateError("no")
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("bodies", [False, True])
 async def test_bodies_are_captured_only_on_request(tmp_path: Path, bodies: bool) -> None:
     folder = tmp_path / "capture"
@@ -193,7 +194,7 @@ def test_the_digest_of_a_plain_line_is_stable():
     assert request_of(line.encode())["idempotency_key"] == hex_id("corral.tamq.replay", line)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("encoding", "end"),
     [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-8", "\r")],

@@ -28,6 +28,8 @@ from tests.contract.tamq.kit import Process, Service, attach
 from tests.contract.tamq.terminal.panes import Tmux
 from tests.unit.docs.reference import leaves
 
+pytestmark = pytest.mark.suite("ci")
+
 WAKE = WakeRequest("lease-1", "trigger-1", "shop", "look at issue 7", sender_repo="local")
 SECRET = re.compile(r"token|bearer|passw|secret|credential", re.IGNORECASE)
 
@@ -42,6 +44,7 @@ def inodes_of(pid: int) -> set[str]:
     return found
 
 
+@pytest.mark.suite("quick")
 def test_there_is_no_network_listener(process: Process) -> None:
     process.start()
     assert process.running is not None
@@ -56,6 +59,7 @@ def test_there_is_no_network_listener(process: Process) -> None:
     assert not any(listed.values()), listed
 
 
+@pytest.mark.suite("quick")
 def test_no_secret_is_given_on_the_command_line_or_by_a_setting() -> None:
     names = set(TamqSettings.model_fields)
     for _, command in leaves(("tamq",), cli):
@@ -64,6 +68,7 @@ def test_no_secret_is_given_on_the_command_line_or_by_a_setting() -> None:
     assert not {name for name in names if SECRET.search(name)}
 
 
+@pytest.mark.suite("quick")
 def test_without_peer_credentials_the_file_mode_is_the_guard(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -74,6 +79,7 @@ def test_without_peer_credentials_the_file_mode_is_the_guard(
         assert server.peer_of(ours, 1000) == Peer(1000, 0)
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("kind", ["sync", "async"])
 async def test_a_wake_pings_first_and_each_question_is_a_connection(
     tmp_path: Path, kind: str
@@ -125,6 +131,7 @@ def test_the_same_adapter_and_the_receipts_go_on_after_a_restart(
         assert found["idempotency_key"] == "lease-1"
 
 
+@pytest.mark.suite("quick")
 async def test_a_receipt_has_state_attempts_deadlines_and_correlation(service: Service) -> None:
     await service.register()
     terminal = service.queue.terminals["a"]

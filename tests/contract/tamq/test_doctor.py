@@ -29,7 +29,7 @@ def test_the_doctor_fails_when_sends_cannot_be_stored(process, tmux, removed):
     assert b"FAIL send: nothing was stored" in done.stdout
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_probe_writes_to_disk_and_leaves_nothing(service):
     before = service.queue.writer.wal_bytes()
     await service.ask("probe")
@@ -39,7 +39,7 @@ async def test_the_probe_writes_to_disk_and_leaves_nothing(service):
     assert (await service.send())["message_id"].startswith("1-")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_probe_is_refused_like_a_send(services):
     service = await services.start(open_max=1)
     await service.register()
@@ -51,7 +51,7 @@ async def test_the_probe_is_refused_like_a_send(services):
     assert await service.refusal("send", idempotency_key="k2") == "busy"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_long_deferral_shows_in_status_doctor_and_metrics(service):
     endpoint = (await service.register())["endpoint_id"]
     service.queue.terminals["a"].looks = Readiness(Ready.BUSY, "working")

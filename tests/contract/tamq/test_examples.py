@@ -10,7 +10,7 @@ from tests.contract.tamq.kit import attach
 from tests.lint.repository import ROOT
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 def test_examples_wake_a_session_and_read_the_receipt(process, tmux):
     process.start()
     attach(process, tmux)

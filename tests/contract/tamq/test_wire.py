@@ -148,7 +148,7 @@ async def test_a_request_runs_after_its_client_disconnects(service: Service) -> 
 # ---- peers and the socket's file ----
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_another_user_is_refused_with_the_reason() -> None:
     assert server.authorize_peer(1000, 5, 1000) == Peer(1000, 5)
     assert server.authorize_peer(1000, 0, 1000).pid == 0
@@ -157,7 +157,7 @@ def test_another_user_is_refused_with_the_reason() -> None:
             server.authorize_peer(uid, 5, own)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_the_peer_comes_from_kernel_credentials() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:

@@ -9,8 +9,8 @@ from tests.harness.inbound.trial import Result, Trial, run_blocking
 
 
 def default_jobs() -> int:
-    """One job per core, but only one in the quick suite, whose other stages use the other cores."""
-    return 1 if suites.current() == "quick" else suites.cores()
+    """One job per core, but only one where the tests of other folders use the other cores."""
+    return 1 if suites.current() in suites.PARTIAL else suites.cores()
 
 
 class Pool:

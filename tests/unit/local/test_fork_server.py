@@ -5,8 +5,12 @@ import contextlib
 import subprocess
 import sys
 
+import pytest
+
 from corral.local.stack.topology import base_environment
 from tests.harness.fork_server import LAUNCHER, ForkServer
+
+pytestmark = pytest.mark.suite("ci")
 
 
 async def test_a_service_and_a_command_report_their_status_and_output(tmp_path):

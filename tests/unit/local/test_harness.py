@@ -4,12 +4,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from corral.local.stack.topology import base_environment
 from tests.harness.armed import Arm, known_points, read_hits
 from tests.harness.inbound import boundaries, draw
+
+pytestmark = pytest.mark.suite("ci")
 
 POINTS = sorted(known_points())
 

@@ -51,7 +51,7 @@ def test_the_query_command_refuses_commands_that_write(program, words):
     assert errors == ["not a read-only command"] * 2
 
 
-@pytest.mark.full
+@pytest.mark.suite("full")
 async def test_a_reader_is_kept_but_replaced_after_it_hangs_or_exits(tmp_path):
     program = tmp_path / "cowboy"
     program.write_text(

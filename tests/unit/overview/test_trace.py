@@ -51,7 +51,7 @@ THE_WAKE: dict[str, Any] = {
     "attempts_total": 2, "admitted_at": "2026-01-01T00:00:04.000+00:00", "waiting_reason": None,
 }  # fmt: skip
 
-PROGRAM = """#!{python}
+PROGRAM = """#!{python} -IS
 import json, sys
 known = json.load(open({table!r}))
 words = [word for word in sys.argv[1:] if word != "--json"]

@@ -1,6 +1,7 @@
 """An agent on an ordinary account, within Synapse's default rate limits."""
 
 import nio
+import pytest
 
 from corral.local.stack.bridge import BRIDGE
 from tests.contract.bridge.conversation.test_notifications import notified
@@ -9,6 +10,7 @@ from tests.harness.bridge.encrypted_stack import GHOST
 from tests.harness.bridge.nio_person import ok, shown
 
 
+@pytest.mark.suite("quick")
 async def test_it_opens_an_encrypted_chat_and_restarts_without_a_login():
     async with account_stack(plain_direct_chats=False) as stack, stack.sender(ALICE) as alice:
         await stack.start(BRIDGE)

@@ -14,7 +14,7 @@ from corral.local.stack.topology import passable_base
 from tests.contract.bridge.encryption import test_conversations as encrypted
 from tests.harness.bridge.homeserver import ready_to_start
 
-pytestmark = [pytest.mark.asyncio(loop_scope="session"), pytest.mark.full]
+pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 # These send a transaction, expect an invitation to be declined, or remove an agent's ghost.
 ONLY_APPSERVICE = ("a_kicked_ghost", "a_three_day", "an_agents_own_lists", "each_chat_of")

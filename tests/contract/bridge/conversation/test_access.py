@@ -19,7 +19,7 @@ from tests.harness.bridge.nio_person import TIMEOUT_S, ok, shown
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_user_of_another_server_gets_a_reason(bridge, alice, group):
     event = {
         "type": "m.room.message",
@@ -34,7 +34,7 @@ async def test_a_user_of_another_server_gets_a_reason(bridge, alice, group):
     assert bridge.prompts() == ["local"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_an_agents_own_lists_limit_inviters_and_senders(bridge, alice, bob, group):
     own = ok(await bob.client.room_create(invite=[VAULT])).room_id
     assert "not allowed to invite" in (await bob.membership(own, VAULT, "leave"))["reason"]
@@ -116,7 +116,7 @@ async def test_an_encrypted_room_gets_one_notice(bridge, alice):
     assert [shown(one)["body"] for one in said] == [NOTICES["room_encrypted"]]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_no_plaintext_answer_goes_to_a_room_that_became_encrypted(bridge, alice, direct):
     asked = await alice.say(direct, "slow 999 secret")
     await alice.sees(direct, ECHO, PLACEHOLDER)
@@ -132,6 +132,7 @@ async def test_no_plaintext_answer_goes_to_a_room_that_became_encrypted(bridge, 
     assert "secret" not in str(alice.messages(direct, ECHO))
 
 
+@pytest.mark.suite("quick")
 async def test_no_plaintext_answer_overtakes_the_news_of_encryption(bridge, alice, direct):
     asked = await alice.say(direct, "slow 999 secret")
     await alice.sees(direct, ECHO, PLACEHOLDER)
@@ -166,7 +167,7 @@ async def test_an_upgraded_ledger_warns_and_a_missing_ping_is_no_fault(bridge, b
     assert "access_open" in bridge.log()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_kicked_agent_gets_no_answer_and_frees_the_room(bridge, alice, group):
     ok(await alice.client.room_invite(group, SCRIBE))
     await alice.membership(group, SCRIBE, "join")

@@ -48,7 +48,7 @@ async def test_a_message_sent_before_the_ghost_joined_is_answered(bridge, alice)
     assert bridge.prompts() == ["are you there?"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_typed_mentions_follow_ups_and_replies(bridge, alice, bob, group):
     asked = await alice.say(group, "@echo first")
     answer = (await alice.sees(group, ECHO, "first"))["event_id"]
@@ -107,7 +107,7 @@ async def test_an_edit_that_adds_the_mention_runs_once(bridge, alice, bob, group
     assert answer["content"]["m.relates_to"] == {"m.in_reply_to": {"event_id": original}}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_question_is_answered_by_reply_and_only_by_the_asker(bridge, alice, bob, group):
     await alice.say(group, "@echo ask Which colour?")
     question = await alice.sees(group, ECHO, "Which colour?")
@@ -127,7 +127,7 @@ async def test_a_second_message_in_a_questions_thread_is_a_new_request(bridge, a
     await alice.sees(direct, ECHO, "one more")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_late_answer_does_not_approve_the_next_question(bridge, alice, direct):
     bridge.script["allow"] = "TASK_STATE_INPUT_REQUIRED", "Delete it too?"
     await alice.say(direct, "ask Read the file?")
@@ -140,7 +140,7 @@ async def test_a_late_answer_does_not_approve_the_next_question(bridge, alice, d
     await alice.sees(direct, ECHO, "You said: no")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_delayed_yes_does_not_approve_a_question_posted_after_it(bridge, alice, direct):
     bridge.script["allow"] = "TASK_STATE_INPUT_REQUIRED", "Delete it too?"
     await alice.say(direct, "ask Read the file?")
@@ -161,7 +161,7 @@ async def test_a_delayed_yes_does_not_approve_a_question_posted_after_it(bridge,
     await alice.sees(direct, ECHO, "You said: no")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_yes_to_a_finished_request_does_not_approve_the_next(bridge, alice, direct):
     await alice.say(direct, "ask Read the file?")
     first = await alice.sees(direct, ECHO, "Read the file?")

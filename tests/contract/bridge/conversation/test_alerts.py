@@ -84,7 +84,7 @@ async def fail_runs(bridge, person, room, runs):
         await bridge.settled(await person.say(room, "my secret"))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_every_point_is_killed_at():
     assert {one for one in registered() if one.startswith("alerts.")} <= set(KILLS)
 

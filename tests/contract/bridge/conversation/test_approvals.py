@@ -37,7 +37,7 @@ async def mark_bridged(person, room):
     ok(await person.client.room_put_state(room, "m.bridge", {"protocol": {"id": "pager"}}))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_only_an_answer_that_points_at_the_question_approves(bridge, alice, direct):
     await alice.say(direct, "The tests pass.")
     earlier = (await alice.sees(direct, ECHO, "The tests pass."))["event_id"]
@@ -91,7 +91,7 @@ async def test_a_double_yes_approves_one_question(bridge, alice, direct):
     assert bridge.prompts() == ["clean up", "yes", "yeah"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_new_closes_the_open_question(bridge, alice, bob, group):
     question = await ask_approval(bridge, alice, group)
     await bob.say(group, "!new")
@@ -145,7 +145,7 @@ async def test_two_open_questions_need_a_reply_or_a_code(bridge, alice, group):
     assert bridge.prompts()[2:] == ["no", "yes"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_banned_asker_frees_the_room(bridge, alice, bob, group):
     await ask_approval(bridge, bob, group)
     await alice.say(group, "@echo next")
@@ -176,7 +176,7 @@ async def test_an_admin_cancels_any_request_and_pauses_any_schedule(bridge, alic
     await bob.sees(group, ECHO, f"Canceled by {alice.user_id}.")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_an_option_named_stop_is_chosen(bridge, alice, direct):
     bridge.script["service"] = (
         "TASK_STATE_INPUT_REQUIRED",

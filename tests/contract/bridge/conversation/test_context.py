@@ -19,7 +19,7 @@ async def send_file(person, room, data, media_type="text/plain", **info):
     )
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_reply_carries_the_quoted_message_and_its_file(bridge, alice, bob, group):
     error = await bob.say(group, "E42\ndisk full")
     await alice.say(group, f"> <{bob.user_id}> E42\n\n@echo explain this", reply_to=error)

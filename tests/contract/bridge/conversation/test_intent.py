@@ -25,7 +25,7 @@ async def react(person, room, event, key="\N{THUMBS UP SIGN}\ufe0f"):
     return await person.send(room, {"m.relates_to": relation}, "m.reaction")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_an_edit_replaces_a_waiting_request_only(bridge, alice, bob, group):
     running = await keep_busy(alice, group)
     waiting, withdrawn = [await alice.say(group, f"@echo wipe {name}") for name in ("prod", "all")]
@@ -56,7 +56,8 @@ async def test_an_overtaken_edit_does_not_bring_old_text_back(bridge, alice, dir
 
 
 @pytest.mark.parametrize(
-    "how", [pytest.param("delete", marks=pytest.mark.quick), "Stop!", "!stop", "!cancel please"]
+    "how",
+    [pytest.param("delete", marks=pytest.mark.suite("ci")), "Stop!", "!stop", "!cancel please"],
 )
 async def test_the_asker_stops_a_running_request(bridge, alice, bob, group, how):
     asked = await keep_busy(alice, group)
@@ -95,7 +96,7 @@ async def test_waiting_messages_become_one_turn(bridge, alice, bob, group):
     assert await bridge.sql.fetchval(kept) == 0
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_only_the_askers_mention_or_thumb_answers_and_only_once(bridge, alice, bob, group):
     bridge.script["blue"] = "TASK_STATE_INPUT_REQUIRED", "Paint it?"
     await alice.say(group, "@echo ask Which colour?")
@@ -149,7 +150,7 @@ async def test_a_quote_of_a_long_answer_is_shortened_to_fit(bridge, alice, direc
     assert all(part in prompt for part in ("thanks, go on", "> begin", "[shortened]", "> end"))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_an_edit_replaces_a_schedule_until_it_has_ended(bridge, alice, group):
     asked = await alice.say(group, "!schedule in 9d wipe prod")
     await alice.say(group, **edit(asked, body="!schedule in 9 wipe"))
@@ -204,7 +205,7 @@ async def test_a_missing_file_and_a_stop_among_waiting_messages(bridge, alice, b
     await alice.sees(group, ECHO, f"{NOTICES['attachment_unavailable']} File: report.txt")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_stop_with_more_words_cancels_and_then_runs(bridge, alice, bob, group):
     await keep_busy(alice, group)
     await alice.say(group, "Stop, that is for Bob")

@@ -23,7 +23,7 @@ KILLS = [
 ]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_every_point_is_killed_at():
     assert {kill[0] for kill in KILLS} == {one for one in registered() if one.startswith("rooms.")}
 

@@ -28,7 +28,7 @@ async def make_due(bridge, room_id, seconds_ago):
         crashpoints.ROOM_NOTICE,
         crashpoints.REPLY_SENT,
         *(
-            pytest.param(point, marks=[pytest.mark.quick] * (point.endswith("committed")))
+            pytest.param(point, marks=[pytest.mark.suite("ci")] * (point.endswith("committed")))
             for point in POINTS
         ),
     ],

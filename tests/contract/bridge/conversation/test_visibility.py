@@ -27,7 +27,7 @@ async def join(person, room):
     await person.membership(room, person.user_id, "join")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 async def test_a_newcomer_gets_nothing_from_before_they_joined(bridge, alice, bob):
     room = await make_room(alice, "joined", ECHO, DIGEST)
     secret, file = await alice.say(room, "secret"), await send_file(alice, room, b"secret")
@@ -86,7 +86,7 @@ async def test_the_visibility_at_the_time_of_the_message_decides(
     assert (quoted, len(bridge.received)) == (readable, 2)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_event_of_another_room_is_not_quoted(bridge, alice, bob, direct):
     private = await bob.room(ECHO)
     secret = await bob.say(private, "secret", msgtype="m.notice")

@@ -82,7 +82,7 @@ async def test_an_event_without_its_key_holds_up_only_its_own_room(ledger):
     assert await queue.drain_until("$4") == ["$3", "$1", "$2", "$4"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_event_without_its_key_holds_up_no_other_sender(ledger):
     queue = Queue(ledger, "$1")
     await queue.store([event("$1"), event("$2"), event("$3") | {"sender": "@bob:x"}])
@@ -115,7 +115,7 @@ async def test_a_full_queue_refuses_until_it_has_drained(ledger):
     assert await queue.drain_until("$3") == ["$1", "$2", "$3"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_a_real_redaction_in_the_same_room_removes_an_event(ledger):
     queue = Queue(ledger)
     await queue.store([event("$1"), event("$2")])
@@ -125,7 +125,7 @@ async def test_only_a_real_redaction_in_the_same_room_removes_an_event(ledger):
     assert sorted(await queue.drain_until("$5")) == ["$2", "$4", "$5"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_new_owner_fences_the_previous_one(ledger):
     store = KeyStore(ledger, "secret")
     first, second = [await store.take_ownership("@echo:x") for _ in range(2)]
@@ -137,7 +137,7 @@ async def test_a_new_owner_fences_the_previous_one(ledger):
     assert (await store.load_device("@echo:x")).sync_position == "new"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_olm_session_that_was_rolled_back_never_sends_again(ledger):
     store, client = KeyStore(ledger, "secret"), AsyncMock()
     state = await store.take_ownership("@echo:x")
@@ -173,7 +173,7 @@ async def test_purging_keeps_the_most_recently_used_room_keys(ledger):
     assert list(map(bool, kept)) == [True, False, True]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_deleted_device_is_known_by_its_attached_keys_and_a_changed_one_is_refused(ledger):
     first, other = (
         protocol.Identity("@a:x", "D", *(Account() for _ in range(3))) for _ in range(2)
@@ -189,7 +189,7 @@ async def test_a_deleted_device_is_known_by_its_attached_keys_and_a_changed_one_
     assert await trust.check_sender(client, "@a:x") == {}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_its_sender_uses_a_room_key_and_each_message_once(ledger):
     store, session = KeyStore(ledger, "secret"), GroupSession()
     device = protocol.Identity("@alice:x", "A", Account(), Account(), Account()).device

@@ -10,6 +10,7 @@ import pytest
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
 from corral.local.servers.postgres import PostgresServer, find_postgres
+from tests import suites
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.chat import Chat
 from tests.contract.bridge.ledger.kit import SMALL
@@ -50,7 +51,9 @@ def postgres_servers() -> Iterator[Servers]:
         servers.close()
 
 
-@pytest.fixture(params=postgres.MAJORS, ids=lambda major: f"pg{major}")
+@pytest.fixture(
+    params=suites.mark_servers(reversed(postgres.MAJORS)), ids=lambda major: f"pg{major}"
+)
 def target(request: pytest.FixtureRequest, postgres_servers: Servers) -> Target:
     """An empty ledger in each version of PostgreSQL."""
     found = postgres_servers.target(request.param)

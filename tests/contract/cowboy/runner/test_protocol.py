@@ -54,7 +54,7 @@ def test_a_run_from_hello_to_forget(world: World) -> None:
     assert world.records == []
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_prepare_and_go_are_idempotent(world: World) -> None:
     ran = world.directory / "ran"
     world.program(*shell(f"echo $$ >> {ran}; cat"))
@@ -77,7 +77,7 @@ def test_requests_for_an_unknown_run_return_its_state(world: World) -> None:
     assert [daemon.expect(RunState) for _ in range(3)] == [expected] * 3
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_attempts_of_one_turn_never_overlap(world: World) -> None:
     world.program(*shell("read line; echo $line"))
     daemon = world.up()
@@ -113,7 +113,7 @@ def test_a_refused_run_leaves_nothing(world: World) -> None:
     assert daemon.run(TURN).outcome == "completed"  # the same attempt may still be prepared
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_a_new_hello_fences_the_old_connection_and_its_unread_bytes(world: World) -> None:
     old = world.up()
     prepared = old.prepare(TURN)

@@ -22,6 +22,8 @@ from corral.local.servers.redis_client import ANSWER_TIMEOUT_S
 from corral.local.stack.topology import Topology, load_rendered, private_base
 from tests.contract import acl_policy as policy
 
+pytestmark = pytest.mark.suite("ci")
+
 PACKAGE = Path(__file__).resolve().parents[4] / "python" / "corral"
 
 
@@ -107,6 +109,7 @@ def test_every_identity_is_accepted_with_its_secret(data: Deployment, protocol: 
     assert data.denials() == []
 
 
+@pytest.mark.suite("quick")
 def test_anonymous_is_refused(data: Deployment) -> None:
     assert data.run("operator", "PING")
     asked = ("PING", "INFO", "HELLO 3", "XADD scout:a2a:inbox * c x", "ACL LIST")
@@ -133,6 +136,7 @@ def talk(deployment: Deployment, *lines: str) -> list[bytes]:
         return answers
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("username", ["default", "operator", "agent-scout", "nobody"])
 def test_a_wrong_secret_is_refused(data: Deployment, username: str) -> None:
     with (
@@ -144,6 +148,7 @@ def test_a_wrong_secret_is_refused(data: Deployment, username: str) -> None:
         assert data.denials()[0]["reason"] == "auth"
 
 
+@pytest.mark.suite("quick")
 def test_default_is_off_and_holds_what_a_replay_needs(deployment: Deployment) -> None:
     lines: list[str] = command(deployment.admin, "ACL LIST")
     listed = {line.split()[1]: line.split()[2:] for line in lines}
@@ -185,6 +190,7 @@ def granted(deployment: Deployment, identity: str, commands: dict[str, int]) -> 
     return found
 
 
+@pytest.mark.suite("quick")
 def test_each_identity_has_its_verbs_and_no_other(deployment: Deployment) -> None:
     """Over all commands that the server knows, so that a category cannot bring one in."""
     commands = commands_of(deployment)
@@ -196,6 +202,7 @@ def test_each_identity_has_its_verbs_and_no_other(deployment: Deployment) -> Non
         assert granted(deployment, identity, commands) == expected | policy.OPEN_TO_ALL
 
 
+@pytest.mark.suite("quick")
 def test_nobody_has_admin_and_only_metrics_has_one_dangerous_verb(deployment: Deployment) -> None:
     commands = commands_of(deployment)
     admin, dangerous = (
@@ -213,6 +220,7 @@ def test_nobody_has_admin_and_only_metrics_has_one_dangerous_verb(deployment: De
 # ---- the keys -------------------------------------------------------------------------------
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("identity", ["agent-scout", "source.scout.a2a", "operator", "metrics"])
 def test_each_verb_reaches_its_keys_and_no_other(deployment: Deployment, identity: str) -> None:
     assert policy.published(identity) - policy.USES.keys() - policy.HANDSHAKE <= {
@@ -280,6 +288,7 @@ def run_script(deployment: Deployment, identity: str, text: str, *keys_and_args:
         return client.evalsha(client.script_load(text), *keys_and_args)
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("identity", "text", "keys", "context"),
     [

@@ -31,6 +31,8 @@ from corral.local.stack.cowboy import REDIS
 from tests.contract.kit import TIMEOUT_S, Backend, House, each_completed, only_answer
 from tests.contract.proxy import Cut, Proxy
 
+pytestmark = pytest.mark.suite("ci")
+
 UUID = "11111111-2222-3333-4444-555555555555"
 INBOX, OUTBOX, DEAD = "scout:echo:inbox", "scout:echo:outbox", "scout:echo:inbox:dead"
 
@@ -74,6 +76,7 @@ async def attached(house: House, proxy: Proxy | None = None) -> AsyncIterator[At
 # ---------------------------------------------------------------------------------- the scripts
 
 
+@pytest.mark.suite("quick")
 async def test_an_outbox_entry_is_added_once_however_often_it_is_asked_for(
     every_backend: Backend,
 ) -> None:
@@ -96,6 +99,7 @@ async def test_an_outbox_entry_is_added_once_however_often_it_is_asked_for(
         assert await house.admin("XLEN", OUTBOX) == 2
 
 
+@pytest.mark.suite("quick")
 async def test_a_refused_entry_leaves_no_deduplication_key_and_acknowledges_nothing(
     backend: Backend,
 ) -> None:
@@ -139,6 +143,7 @@ async def test_scripts_that_the_server_forgot_are_loaded_again(backend: Backend)
 # ------------------------------------------------------------------------------------- the fence
 
 
+@pytest.mark.suite("quick")
 async def test_an_older_connection_adds_and_takes_nothing(every_backend: Backend) -> None:
     async with (
         House(every_backend, only=("echo",)) as house,
@@ -197,6 +202,7 @@ async def test_delayed_bytes_of_a_dead_connection_do_nothing(
         assert proxy.cuts == len(commands)
 
 
+@pytest.mark.suite("quick")
 async def test_a_ledger_key_that_is_gone_or_anothers_stops_a_settlement(backend: Backend) -> None:
     async with House(backend, only=("echo",)) as house, attached(house) as one:
         await one.settle(answer("t1"))

@@ -22,6 +22,7 @@ LOOKS = ["claude-code", "codex"]
 HOSTILE = "echo safe\x1b[201~\recho pwned\r"
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("look", LOOKS)
 async def test_a_draft_defers_and_is_neither_appended_to_nor_cleared(
     start_agent: StartAgent, look: str

@@ -58,6 +58,7 @@ def cpu_s(piece: str, size: int) -> float:
     return best
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("piece", HOSTILE.values(), ids=HOSTILE)
 def test_the_work_grows_with_the_length_and_not_with_its_square(piece: str) -> None:
     small, large = cpu_s(piece, SIZE), cpu_s(piece, 8 * SIZE)

@@ -9,6 +9,8 @@ import pytest
 
 from tests.unit.cowboy.cli.conftest import FakeDaemon, Host
 
+pytestmark = pytest.mark.suite("ci")
+
 REPOSITORY = Path(__file__).parents[4]
 TURNS = {"turns": [{"turn_id": "scout.a2a.1.1-0"}, {"turn_id": "scout.a2a.1.2-0"}], "more": 0}
 

@@ -90,6 +90,7 @@ class TestImports:
         loaded = modules_after("import corral.cowboy.main")
         assert not loaded & {"pydantic", "redis", "structlog", "rich", "sqlite3", "aiosqlite"}
 
+    @pytest.mark.suite("ci")
     def test_the_runner_loads_no_redis_client(self, host: Host) -> None:
         host.add("scout")
         loaded = modules_after(

@@ -14,6 +14,8 @@ from corral.cowboy.turn import Turn
 from tests.unit.cowboy.engine.stages import STAGES, Stage, holding_world
 from tests.unit.cowboy.engine.world import World
 
+pytestmark = pytest.mark.suite("full")
+
 Event = Callable[[World, Turn], None]
 
 KILLED = RunResult("killed", b"", "cancel", went=True)

@@ -65,6 +65,7 @@ LIFE: list[Step] = [
 ]  # fmt: skip
 
 
+@pytest.mark.suite("ci")
 @both_acks
 @pytest.mark.parametrize("runner_too", [False, True])
 @pytest.mark.parametrize("at", range(len(LIFE) + 1))

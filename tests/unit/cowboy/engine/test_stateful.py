@@ -18,6 +18,8 @@ from tests.unit.cowboy.engine.model_redis import NO_FAULTS, Faults
 from tests.unit.cowboy.engine.samples import CONTENT_MAX_BYTES
 from tests.unit.cowboy.engine.world import World
 
+pytestmark = pytest.mark.suite("ci")
+
 STEPS = 40
 TIMEOUT_S = 500
 

@@ -8,6 +8,8 @@ from hypothesis.stateful import precondition, rule
 from corral.cowboy.domain import Outcome, State
 from tests.unit.cowboy.engine.test_stateful import STEPS, TIMEOUT_S, SourceMachine, picks, ticks
 
+pytestmark = pytest.mark.suite("ci")
+
 
 class WakesMachine(SourceMachine):
     """The session answers by way of the daemon, or ends."""

@@ -17,6 +17,8 @@ from corral.local.checker.ledger import read_effects
 from corral.tamq.terminal.base import Wake
 from corral.tamq.terminal.text import render
 
+pytestmark = pytest.mark.suite("ci")
+
 ID = "pilot.a2a.1.1732935482123-0"
 PROMPT = prompt_for(b"close issue 7", work_s=0.001)
 

@@ -12,6 +12,8 @@ from corral.local.agents import scripted
 from corral.local.checker.ledger import read_effects
 from corral.local.servers.wait import until
 
+pytestmark = pytest.mark.suite("ci")
+
 PROGRAM = [sys.executable, "-S", "-E", "-I", scripted.__file__]
 
 

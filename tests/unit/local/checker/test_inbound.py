@@ -14,6 +14,8 @@ from corral.local.checker.inbound import reconcile, recovery_times_ms
 from corral.local.checker.rules import CERTAINLY_RAN, NEVER_RAN
 from tests.unit.local.checker.simulated import clean
 
+pytestmark = pytest.mark.suite("ci")
+
 Spoil = Callable[[Evidence, random.Random], None]
 
 

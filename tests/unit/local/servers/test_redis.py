@@ -15,6 +15,8 @@ from corral.local.servers.redis import RedisServer, find_server, find_servers, s
 from corral.local.stack.topology import base_environment
 from tests.harness.armed import alive
 
+pytestmark = pytest.mark.suite("ci")
+
 
 @pytest.fixture(params=["redis", "valkey"])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> RedisServer:

@@ -16,6 +16,8 @@ from corral.local.servers import wait
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.topology import base_environment
 
+pytestmark = pytest.mark.suite("ci")
+
 FOREVER = "import signal, time; print('up', flush=True); time.sleep(600)"
 STUBBORN = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {FOREVER}"
 

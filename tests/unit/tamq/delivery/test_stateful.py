@@ -31,6 +31,8 @@ from tests.unit.tamq import queue as queues
 from tests.unit.tamq.delivery.model import Model, Refused, Session
 from tests.unit.tamq.queue import DONE, PEER, READY, Queue, anything, send
 
+pytestmark = pytest.mark.suite("ci")
+
 KEYS = st.sampled_from(["k1", "k2", "k3"])
 BODIES = st.sampled_from(["one", "one", "one", "two"])
 WAITS = st.sampled_from([1, 1_000, 4_999, 5_000, 15_000, 29_999, 30_000, 60_000, 300_000])
@@ -278,7 +280,7 @@ class Machine(RuleBasedStateMachine):
             assert writes == model.written, key
 
 
-EXAMPLES = 10 if suites.current() == "quick" else 60
+EXAMPLES = 10 if suites.current() in suites.PARTIAL else 60
 
 
 def test_deliverer_and_model_agree() -> None:
@@ -332,6 +334,7 @@ PLANTS: dict[str, Callable[[pytest.MonkeyPatch], None]] = {
 }
 
 
+@pytest.mark.suite("full")
 @pytest.mark.parametrize("plant", sorted(PLANTS))
 def test_a_planted_fault_of_clocks_is_seen(
     plant: str, monkeypatch: pytest.MonkeyPatch, seed: int
