@@ -5,9 +5,10 @@ The ledger is a temporary SQLite database. It uses `synchronous = OFF`, because 
 simulated here (tests/contract/cowboy/test_ledger.py kills real processes).
 """
 
+import functools
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import cast
 
 from corral.core.clock import ManualClock
@@ -30,14 +31,20 @@ class CommitFailedError(Exception):
     """The disk refused: nothing of the tick is in the ledger."""
 
 
+@functools.cache
+def migrate_once() -> bytes:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as conn:
+        for text in later(migrations("corral.cowboy")):
+            for statement in statements(text):
+                conn.execute(statement)
+        return conn.serialize()
+
+
 def open_database() -> sqlite3.Connection:
     """A ledger of its own, gone with its connection."""
-    conn = sqlite3.connect("", isolation_level=None)
-    conn.execute("PRAGMA synchronous = OFF")
+    conn = sqlite3.connect(":memory:", isolation_level=None)
+    conn.deserialize(migrate_once())
     conn.execute("PRAGMA foreign_keys = ON")
-    for text in later(migrations("corral.cowboy")):
-        for statement in statements(text):
-            conn.execute(statement)
     open_ledger(conn, AGENT, 1)
     return conn
 
