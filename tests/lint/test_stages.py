@@ -48,6 +48,7 @@ def test_every_path_of_a_stage_exists():
 SAMPLES = {
     "unit/test_a.py": """
 def test_unit(): pass
+@pytest.mark.suite("ci")
 def test_slow_unit(): pass
 """,
     "contract/test_b.py": """
@@ -56,6 +57,7 @@ def server(): pass
 @pytest.mark.suite("quick")
 def test_rule(server): pass
 def test_long(server): pass
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("point", suites.mark_cases("xy", "y", pytest.mark.suite("quick")))
 def test_kill(point): pass
 """,
