@@ -16,9 +16,11 @@ from corral.bridge.ledger.database import Target, connection, migrate
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.local.servers.postgres import PostgresServer, find_postgres
 
-# Empty every table of the ledger, except those that the migrations fill.
-TRUNCATE = """DO $$ BEGIN EXECUTE (
-    SELECT format('TRUNCATE %s RESTART IDENTITY', string_agg(quote_ident(tablename), ', '))
+# Empty every table of the ledger, except those that the migrations fill. TRUNCATE is slower.
+EMPTY = """SET LOCAL session_replication_role = replica; -- no foreign key checks
+SELECT setval(seqrelid, seqstart, false) FROM pg_sequence;
+DO $$ BEGIN EXECUTE (
+    SELECT string_agg(format('DELETE FROM %I', tablename), '; ')
       FROM pg_tables
      WHERE schemaname = current_schema() AND starts_with(tablename, 'bridge_')
        AND tablename NOT IN ('bridge_migrations', 'bridge_intake', 'bridge_access')
@@ -71,10 +73,10 @@ def intake_first(target: Target, point: str) -> contextlib.AbstractAsyncContextM
 
 
 async def empty(target: Target) -> None:
-    """Terminate all other connections and truncate the tables."""
+    """Terminate all other connections and empty the tables."""
     async with connection(target) as made:
         await made.execute(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
             " WHERE datname = current_database() AND pid <> pg_backend_pid()"
         )
-        await made.execute(TRUNCATE)
+        await made.execute(EMPTY)

@@ -33,7 +33,7 @@ def test_the_flake_checks_evaluate(pristine: Path, tmp_path: Path) -> None:
     flake.check(pristine, tmp_path)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_the_shell_has_what_the_tests_require() -> None:
     script = (nix.ROOT / "corral").read_text()
     (function,) = re.findall(r"(?ms)^needs_of_stage\(\).*?^}", script)

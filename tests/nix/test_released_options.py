@@ -7,6 +7,8 @@ import pytest
 from tests.contract.compat.releases import RELEASES
 from tests.nix import hosts, nix
 
+pytestmark = pytest.mark.suite("ci")
+
 ACCEPTED = """
   let
     released = lib.importJSON FILE;
@@ -20,7 +22,7 @@ ACCEPTED = """
 """
 
 
-@pytest.mark.quick
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("release", RELEASES)
 def test_released_options_are_accepted(release):
     file = nix.SAMPLES / f"options-{release}.json"

@@ -17,6 +17,8 @@ from tests.contract.compat import interface
 from tests.contract.compat.releases import RELEASES
 from tests.lint.repository import ROOT
 
+pytestmark = pytest.mark.suite("ci")
+
 # Units, agents' MCP configurations and users' scripts run these with `python -m`.
 MODULES = (
     *(f"{name}.main" for name in interface.PROGRAMS),
@@ -50,14 +52,14 @@ def accepts(now: list[str], then: list[str]) -> bool:
     )
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_a_breaking_signature_is_detected():
     assert accepts(["a", "b=", "c=", "*d="], ["a", "b", "*c="])
     for now in (["b", "a"], ["a"], ["a", "b"], ["a", "*b="], ["a", "b=", "*c"]):
         assert not accepts(now, ["a", "b="])
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.filterwarnings("ignore:corral.* has moved:DeprecationWarning")
 def test_released_names_import_and_take_the_same_arguments(released):
     broken = []
@@ -76,14 +78,14 @@ def test_released_names_import_and_take_the_same_arguments(released):
     assert not broken, "\n".join(broken)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_released_commands_and_flags_are_accepted(released):
     now = interface.commands()
     for command, flags in released["commands"].items():
         assert set(flags) <= set(now[command]), command
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_released_parsers_return_the_same_fields():
     assert up.parse(["redis", "--dir=d", "--agent=smith", "--server=redis"]).agent == "smith"
     assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
@@ -97,7 +99,7 @@ def test_released_parsers_return_the_same_fields():
     assert up_options.parse(["--bridge", *unattended]).webhook == ["ci=Look"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_released_settings_and_their_choices_exist():
     assert set(read_interface("0.4")["settings"]) - set(interface.list_settings()) == set()
 
@@ -119,7 +121,7 @@ def test_corral_toml_has_its_released_keys(reachable, capsys):
         assert [key for key in (*keys, "mistyped") if not is_known(table, key)] == ["mistyped"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_a_parsed_entry_unpacks_into_the_released_ten_fields():
     parsed = domain.parse({b"content": b"yes", b"corral_approval": b"a1"}, domain.Limits(9, 9))
     assert (len(parsed), parsed.content, parsed.approval) == (10, b"yes", b"a1")
@@ -148,7 +150,7 @@ def test_a_released_module_runs_as_a_program(module):
     assert python("-P", "-m", f"corral.{module}", "--help").stdout.lower().startswith("usage: ")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_released_scripts_keep_their_paths():
     folder = ROOT / "python/corral/local"
     assert [name for name in SCRIPTS if not (folder / name).is_file()] == []
@@ -158,6 +160,6 @@ def test_released_scripts_keep_their_paths():
     assert {"--url", "--model", "--system"} <= set(flags)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_an_old_path_runs_as_a_program():
     assert python("-m", "corral.local.scout").stdout == "HI"

@@ -19,6 +19,7 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
+from tests import suites
 from tests.contract.compat.releases import RELEASES, extract_release
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.crash.tamq_kit import Armed, Pane
@@ -35,7 +36,9 @@ def release(request, tmp_path_factory):
     return str(folder / "python")
 
 
-@pytest.mark.parametrize("release", RELEASES, indirect=True)
+@pytest.mark.parametrize(
+    "release", suites.mark_cases(RELEASES, "0.1", pytest.mark.suite("ci")), indirect=True
+)
 def test_tamq_keeps_receipts_keys_and_sessions(release, tmp_path):
     tamq = Armed(tmp_path)
     pane = Pane(tamq, tmp_path)

@@ -14,6 +14,8 @@ from corral.local.stack.cowboy import DAEMON, REDIS
 from tests.contract.gateway.test_stream import ANN, SOURCE, WAIT_S, carried, passed_on, rested
 from tests.contract.kit import AGENT, CAT, House
 
+pytestmark = pytest.mark.suite("ci")
+
 LARGE = "x" * 40_000
 
 

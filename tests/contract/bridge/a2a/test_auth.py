@@ -25,6 +25,7 @@ def guarded(tmp_path_factory):
         yield peer
 
 
+@pytest.mark.suite("ci")
 async def test_401_is_not_a_missing_card(guarded, tmp_path):
     """One path is tried, and the answer says what is wrong."""
     async with agents(guarded.url) as client:
@@ -36,6 +37,7 @@ async def test_401_is_not_a_missing_card(guarded, tmp_path):
         assert isinstance(await client.card(AGENT), Card)
 
 
+@pytest.mark.suite("ci")
 async def test_rotated_token_needs_no_restart(guarded, tmp_path, caplog, capfd):
     caplog.set_level(logging.DEBUG)
     token = tmp_path / "token"
@@ -64,7 +66,7 @@ async def test_token_that_would_be_two_headers_is_not_sent(guarded, tmp_path):
         assert await client.card(AGENT) == AuthFailed("a2a_token_unreadable")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_user_header_is_escaped(client, peer):
     message = submission("echo", user="@ann:example.org\r\nX-Evil: 1")
     assert isinstance(await client.send(message), Task)
@@ -135,7 +137,7 @@ def secret_file(tmp_path):
     return tmp_path / "secret"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("version", SCHEMES)
 async def test_an_api_key_goes_into_the_declared_header(secret_file, version):
     async with (
@@ -150,7 +152,7 @@ async def test_an_api_key_goes_into_the_declared_header(secret_file, version):
             assert (await client.send(submission("hi"))).text == "hi"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(("version", "basic"), [("1.0", True), ("0.3", False)])
 async def test_an_oauth_token_is_cached_and_renewed(secret_file, version, basic, caplog, capfd):
     caplog.set_level(logging.DEBUG)
@@ -170,7 +172,7 @@ async def test_an_oauth_token_is_cached_and_renewed(secret_file, version, basic,
     assert "secret" not in caplog.text + "".join(capfd.readouterr())
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_card_cannot_send_the_client_secret_to_a_socket(secret_file, proxy):
     flows = {"clientCredentials": {"tokenUrl": proxy.url}}
     async with (
@@ -181,6 +183,7 @@ async def test_a_card_cannot_send_the_client_secret_to_a_socket(secret_file, pro
     assert proxy.connections == 0
 
 
+@pytest.mark.suite("ci")
 async def test_the_cards_scopes_apply_with_a_configured_token_url(secret_file):
     async with secured_agent(SCHEMES["1.0"]) as (url, tokens, _):
         async with agents(url, oauth=OAuthClient("bridge", secret_file, f"{url}t")) as client:
@@ -189,7 +192,7 @@ async def test_the_cards_scopes_apply_with_a_configured_token_url(secret_file):
         assert len(tokens) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_key_does_not_follow_a_redirect(secret_file):
     posted = []
 

@@ -9,6 +9,7 @@ from tests.contract.bridge.a2a.kit import AGENT, agents, serve_agent, start_task
 MISMATCHES = [("1.0", "0.3"), ("0.3", "1.0")]
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(("declared", "spoken"), MISMATCHES)
 async def test_card_says_another_version(tmp_path, declared, spoken):
     """The refusal proves that nothing ran, so the other version is tried, and remembered."""
@@ -55,7 +56,7 @@ async def test_a_missing_card(tmp_path):
         assert await client.card(AGENT) == Unreachable("a2a_card_missing")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_card_that_points_to_another_server(tmp_path):
     async with serve_agent(tmp_path, rpc_url="ftp://other.example.org/rpc") as (_, url):
         async with agents(url) as client:

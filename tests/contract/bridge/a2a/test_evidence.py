@@ -20,12 +20,13 @@ HASTY = CallLimits(connect_s=0.2, total_s=60, answer_max_bytes=1 << 20)
 # ---- not sent --------------------------------------------------------------------------------
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_refused_connection_is_not_sent(tmp_path):
     async with agents(f"unix:{tmp_path / 'none'}:/") as client:
         assert await client.send(submission("echo")) == NotSent("a2a_connect")
 
 
+@pytest.mark.suite("ci")
 async def test_calls_to_a_stopped_agent_are_not_sent(peer, tmp_path):
     """The card is cached, and then the agent stops."""
     place = tmp_path / "proxy"
@@ -96,6 +97,7 @@ async def test_a_failed_tls_handshake_sends_no_request(peer):
 # ---- possibly sent ---------------------------------------------------------------------------
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("after_bytes", [0, 1, 20, 200, 500])
 async def test_cut_within_the_request(proxied, proxy, peer, after_bytes):
     """After the first byte the outcome is unknown, so the message is not resent."""
@@ -106,7 +108,7 @@ async def test_cut_within_the_request(proxied, proxy, peer, after_bytes):
     assert peer.starts(message.message_id) == 0
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("after_bytes", [0, 1, 12, 60, 200, 300])
 async def test_cut_within_the_answer(proxied, proxy, peer, after_bytes):
     message = submission("echo hi")
@@ -116,7 +118,7 @@ async def test_cut_within_the_answer(proxied, proxy, peer, after_bytes):
     assert peer.starts(message.message_id) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_answer_is_dropped(proxied, proxy, peer):
     message = submission("echo hi")
     rule = proxy.arm(message.message_id.encode(), Fault.DROP_ANSWER, times=9)
@@ -143,7 +145,7 @@ async def test_cancel_has_the_same_evidence(proxied, proxy, peer):
     assert [effect["task_id"] for effect in canceled].count(task_id) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_each_send_gets_a_new_connection_and_polls_share_one(proxied, proxy):
     """A server that closes an idle connection would make a send ambiguous."""
     before = proxy.connections
@@ -161,7 +163,7 @@ async def test_definite_status_is_a_refusal(client, status):
     assert await client.send(submission(f"http {status}")) == Refused(f"a2a_http_{status}")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("status", [202, 301, 303, 307, 308, 400, 408, 409, 429, 500, 502, 503])
 async def test_other_status_is_ambiguous_and_sent_once(client, peer, status):
     message = submission(f"http {status}")

@@ -23,6 +23,7 @@ EXPECTED = {
 }
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
 @pytest.mark.parametrize("kind", EXPECTED)
 async def test_a_malformed_response_is_ambiguous(peer, kind, version):
@@ -50,7 +51,7 @@ async def test_an_unknown_state_keeps_the_task(client):
     assert (await wait_until_stopped(client, task)).state is TaskState.COMPLETED
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_answer_about_another_task(client):
     """Only where we asked about one: a new task's id is the agent's to choose."""
     task = await start_task(client, "ask which?")
@@ -72,7 +73,7 @@ async def test_a_purged_task_is_gone(client):
     assert await client.get(AGENT, task.task_id) == TaskGone("a2a_rpc_task_not_found")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_response_at_the_size_limit_and_past_it(client, peer):
     task = await start_task(client, "echo " + "x" * 1000)
     params = {"id": task.task_id, "historyLength": 0}

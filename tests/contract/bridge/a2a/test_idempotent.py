@@ -15,7 +15,7 @@ def peer():
         yield running
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(("enabled", "kept_s"), [(True, 3600.0), (False, None)])
 async def test_idempotency_needs_the_card_and_the_setting(peer, enabled, kept_s):
     async with agents(peer.url, idempotent=enabled) as client:
@@ -23,6 +23,7 @@ async def test_idempotency_needs_the_card_and_the_setting(peer, enabled, kept_s)
     assert card.idempotent_for_s == kept_s
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
 async def test_a_resent_message_returns_its_task(proxy, peer, version):
     message = submission("after 60 x")

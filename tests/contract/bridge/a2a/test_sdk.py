@@ -25,8 +25,8 @@ from tests.contract.bridge.a2a.kit import (
 from tests.harness.a2a.peers import sdk_agent
 
 SERVERS = [
-    pytest.param(("1", False, None), id="1.x"),
-    pytest.param(("1", True, "0.3"), id="1.x as 0.3"),
+    pytest.param(("1", False, None), id="1.x", marks=pytest.mark.suite("ci")),
+    pytest.param(("1", True, "0.3"), id="1.x as 0.3", marks=pytest.mark.suite("ci")),
     pytest.param(("0.3", False, None), id="0.3"),
 ]
 

@@ -71,7 +71,7 @@ async def test_the_token_may_be_in_the_header_or_query(endpoint, client, prefix)
     assert [txn.txn_id for txn in endpoint.admission.received] == ["1", "2"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("headers", "query", "status", "errcode"),
     [
@@ -96,7 +96,7 @@ async def test_a_bad_token_is_rejected_before_the_body_is_read(
     assert endpoint.admission.received == []
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_no_token_is_ever_logged(endpoint, client, caplog, capfd):
     caplog.set_level(logging.DEBUG)
     query = f"?access_token={TOKEN}"
@@ -113,7 +113,7 @@ async def test_no_token_is_ever_logged(endpoint, client, caplog, capfd):
     assert TOKEN not in shown.out + shown.err
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("endpoint", [{"body_max_bytes": 2000}], indirect=True)
 async def test_the_body_size_limit(client, endpoint):
     body = b'{"events": []}'
@@ -176,7 +176,7 @@ async def test_a_transaction_id_that_cannot_be_stored_is_400(client, txn, status
     assert (await client.put({"events": []}, txn=txn))[0] == status
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_one_bad_event_does_not_hold_up_the_others(client, endpoint):
     digits = b"9" * 10_000
     bad = b'{"events": [7, {"type": "x", "depth": ' + digits + b'}, {"content": "\\ud800\\u0000"}, '
@@ -186,7 +186,7 @@ async def test_one_bad_event_does_not_hold_up_the_others(client, endpoint):
     assert len(endpoint.admission.received[0].events) == 4
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("fault", "status"),
     [(StorageError("no disk"), 503), (ValueError("of ours"), 500), (TimeoutError(), 500)],
@@ -199,7 +199,7 @@ async def test_a_fault_is_never_answered_200(client, endpoint, fault, status):
     assert len(endpoint.admission.mentions) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_other_events_under_a_used_id_are_409(client, endpoint):
     results = [Committed(), Replay(exact=False), Conflict()]
     endpoint.admission.ledger = AsyncMock(**{"admit.side_effect": results})

@@ -8,7 +8,7 @@ from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.stub_homeserver import refuse
 from tests.harness.bridge.webhook_sender import sign
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 REMOTE, OTHER = "@eve:elsewhere.test", "!other:example.org"
 

@@ -7,7 +7,7 @@ from corral.bridge.ledger import conversations, database
 FIRST_RELEASE = 4  # migrations
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("upgraded", [False, True])
 async def test_the_migration_tells_an_upgrade_from_a_new_ledger(one_target, monkeypatch, upgraded):
     async with database.connection(one_target) as made:

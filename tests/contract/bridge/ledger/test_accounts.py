@@ -13,7 +13,7 @@ from tests.contract.bridge.ledger.chat import SCOUT
 from tests.contract.bridge.ledger.kit import ALICE
 from tests.contract.bridge.ledger.stub_homeserver import refuse
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 @pytest.fixture

@@ -37,6 +37,8 @@ from tests.contract.bridge.ledger.kit import (
     waits_for_a_row,
 )
 
+pytestmark = pytest.mark.suite("ci")
+
 
 async def test_mentions_become_pending_jobs_in_order(admission: LedgerAdmission, sql: Any) -> None:
     done = await admission.admit(incoming("1", mention("b"), mention("a", text="x\0y\ud800")))
@@ -48,7 +50,7 @@ async def test_mentions_become_pending_jobs_in_order(admission: LedgerAdmission,
     assert row["a2a_message_id"] == ids.message(row["job_id"])
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_room_capacity_is_looked_at_before_the_global_one_and_the_batch_counts(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -96,7 +98,7 @@ async def test_a_retry_with_other_bytes_is_a_replay(admission: LedgerAdmission, 
     assert len(await rows(sql)) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_other_events_under_a_known_id_conflict_and_leave_evidence(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -110,7 +112,7 @@ async def test_other_events_under_a_known_id_conflict_and_leave_evidence(
     assert row["last_digest"] == changed.body_digest
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_retry_may_add_events_but_not_change_or_drop_any(admission, sql) -> None:
     early_cancel = Cancel("$stop", ROOM, ALICE, "$b", 1)  # it had no target at first
     first = mention("a"), early_cancel
@@ -168,7 +170,7 @@ async def test_a_redaction_ends_the_controls_of_what_was_given_back(
     assert await sql.fetchval("SELECT state FROM bridge_delegation_controls") == "dead"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_same_event_in_several_transactions_is_admitted_once(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -201,7 +203,7 @@ async def test_a_refusal_of_policy_is_a_denied_row_with_a_notice(
     assert await rows(sql) == [("$a", "denied", "sender_rate_limited")]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_queued_job_is_cancelled_by_its_sender_only(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -246,7 +248,7 @@ async def test_a_cancel_in_the_transaction_of_a_mention_of_several_agents_cancel
     assert [row[1] for row in await rows(sql)] == ["denied"] * 2
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_mention_may_be_cancelled_or_redacted_in_its_own_transaction(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -291,7 +293,7 @@ async def test_a_claimed_job_gets_a_control_that_is_durable_with_the_transaction
     assert await sql.fetchval("SELECT count(*) FROM bridge_delegation_controls") == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_cancel_is_not_lost_when_a_worker_claims_the_job_meanwhile(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -337,7 +339,7 @@ async def test_a_mention_in_the_thread_of_a_question_answers_it(
     assert await admission.admit(incoming("3", other)) == Committed(accepted=1)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_prompt_again_is_no_answer_to_the_question_in_its_thread(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -348,7 +350,7 @@ async def test_the_prompt_again_is_no_answer_to_the_question_in_its_thread(
     assert await sql.fetchval("SELECT count(*) FROM bridge_delegation_controls") == 0
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_mention_that_answered_a_question_starts_nothing_when_it_comes_again(
     admission: LedgerAdmission, sql: Any
 ) -> None:
@@ -393,13 +395,13 @@ async def test_a_broken_connection_is_a_typed_error_and_the_next_one_works(
     assert [row[0] for row in await rows(sql)][-1] == "$c"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_redaction_in_another_room_drops_nothing(admission, sql):
     await admission.admit(incoming("1", mention("a"), Redaction("$z", "!else", ALICE, "$a", 1)))
     assert await rows(sql) == [("$a", "pending", None)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_edit_fences_a_worker_that_has_not_sent_the_old_text(admission, sql):
     await admission.admit(incoming("1", mention("a", text="prod")))
     await claimed(sql)
@@ -410,7 +412,7 @@ async def test_an_edit_fences_a_worker_that_has_not_sent_the_old_text(admission,
     assert tuple(job) == ("test", None, before + 2)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_redelivered_stop_word_does_not_cancel_the_next_request(admission, sql):
     await admission.admit(incoming("1", mention("a"), mention("b")))
     for target in ("$a", "$b"):

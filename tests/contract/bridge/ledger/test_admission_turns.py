@@ -46,7 +46,7 @@ BESIDE = {
 }
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("events", BESIDE.values(), ids=BESIDE)
 async def test_a_concurrent_admission_is_planned_again(
     admission: LedgerAdmission, sql: Any, events: Sequence[Classified]

@@ -11,7 +11,7 @@ from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.contract.bridge.ledger.stub_homeserver import refuse
 from tests.harness.bridge.webhook_sender import sign, write_secret
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 async def start(chat, operator):

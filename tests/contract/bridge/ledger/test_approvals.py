@@ -8,7 +8,7 @@ from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.harness.bridge.webhook_sender import sign, write_secret
 from tests.unit.bridge.sample_events import in_thread, reply
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 async def test_only_the_askers_clear_yes_approves(chat):

@@ -147,7 +147,7 @@ async def everything(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
     await bridge.quiet(len(texts) + 3)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_no_content_is_in_logs_metrics_or_terminal_rows(
     one_target: Target, log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:

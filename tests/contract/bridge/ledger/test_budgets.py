@@ -34,7 +34,7 @@ async def reasons(bridge, count):
     return [reason for _, reason in await bridge.quiet(count)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_agents_runs_are_limited_across_origins_and_restarts(one_target):
     async with limited(one_target, Scope.AGENT, runs=2) as bridge:
         await admit(bridge, job("1", "reply hook"))
@@ -51,7 +51,7 @@ async def test_an_agents_runs_are_limited_across_origins_and_restarts(one_target
         assert (await reasons(bridge, 4))[3] == "answered"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_sender_pays_for_their_schedules_and_a_webhook_for_itself(one_target):
     async with limited(one_target, Scope.SENDER, ANY, runs=1) as bridge:
         await admit(bridge, job("1", "reply 1", owner=ALICE), job("2", owner=ALICE))
@@ -61,7 +61,7 @@ async def test_a_sender_pays_for_their_schedules_and_a_webhook_for_itself(one_ta
         assert await reasons(bridge, 5) == ["answered", refused, "answered", refused, "answered"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_unprompted_budget_posts_one_notice_and_spares_people_and_reports(one_target):
     async with limited(one_target, Scope.UNPROMPTED, runs=0) as bridge:
         await admit(bridge, job("1"), job("2"))
@@ -75,7 +75,7 @@ async def test_the_unprompted_budget_posts_one_notice_and_spares_people_and_repo
         assert said == ["NOTICE unprompted_budget_exhausted", "a", "built"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_one_owner_or_webhook_leaves_a_share_for_the_others(one_target):
     budgets = Budgets({(Scope.UNPROMPTED, "scout"): Budget(runs=10)}, ZONE, share=0.8)
     async with Bridge(one_target, limits=Limits(budgets=budgets)) as bridge:
@@ -91,7 +91,7 @@ async def test_one_owner_or_webhook_leaves_a_share_for_the_others(one_target):
         assert (await used(bridge))["share", f"scout {ALICE}"]["runs"] == 8
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_waiting_message_is_refused_once_the_budget_is_used_up(one_target, monkeypatch):
     monkeypatch.setattr(
         OneTask, "view", lambda task, view=OneTask.view: replace(view(task), cost=1)
@@ -147,7 +147,7 @@ async def test_a_tasks_cost_counts_once_and_an_answer_needs_no_budget(one_target
         assert (await used(bridge))["sender", ALICE]["cost"] == 0.7
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_each_sender_gets_one_rate_limit_notice_per_window(bridge):
     async def refuse(*names, sender=ALICE):
         requests = (mention(name, sender=sender) for name in names)

@@ -13,7 +13,7 @@ from tests.contract.bridge.ledger.chat import CAROL, SCOUT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import reply, text
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 class Phone:

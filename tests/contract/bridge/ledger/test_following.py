@@ -21,6 +21,8 @@ from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, mention
 
+pytestmark = pytest.mark.suite("ci")
+
 ANSWERED = ("delivered", "answered")
 NOT_APPLIED = "NOTICE answer_not_delivered"
 QUESTION = "QUESTION which one?"
@@ -98,7 +100,7 @@ async def test_thirty_identical_questions_each_get_the_askers_answer(bridge):
     assert sent == [(f"q{number}", str(number)) for number in range(1, 31)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("evidence", ["follows", "age", "timestamp", "quote"])
 async def test_a_late_yes_does_not_approve_the_next_question(bridge, evidence):
     """Each case leaves only one sign that the answer was not meant for the open question."""
@@ -122,7 +124,7 @@ async def test_a_late_yes_does_not_approve_the_next_question(bridge, evidence):
     assert rooms.said()[0] == "x: yes: no"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_answer_cannot_approve_a_question_that_was_not_shown(bridge):
     rooms = bridge.world.rooms
     await bridge.receive(mention("a", text="quiz 2 x"))

@@ -25,6 +25,8 @@ from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 
+pytestmark = pytest.mark.suite("ci")
+
 
 async def test_a_mention_is_answered(target: Target) -> None:
     async with Bridge(target) as bridge:
@@ -44,7 +46,7 @@ async def test_a_mention_is_answered(target: Target) -> None:
     ("auth", ("denied", "auth_required"), "NOTICE auth_required"),
     ("refuse", ("denied", "agent_refused"), "NOTICE agent_refused"),
     ("lost x", ("ambiguous", "call_uncertain"), "NOTICE call_uncertain"),
-    pytest.param("down 2 up", ("delivered", "answered"), "up", marks=pytest.mark.quick),
+    pytest.param("down 2 up", ("delivered", "answered"), "up", marks=pytest.mark.suite("quick")),
     ("unauthorized 7 up", ("delivered", "answered"), "up"),
     ("down 5 up", ("dead", "agent_unreachable"), "NOTICE agent_unreachable"),
     ("reply a|b|c", ("delivered", "answered"), "a"),
@@ -63,7 +65,7 @@ async def test_an_unknown_ghost_is_denied(bridge: Bridge) -> None:
     assert await bridge.quiet() == [("denied", "agent_unknown")]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("reason", ["not_a_member", "room_encrypted", "message_too_old"])
 async def test_preflight_refuses_before_the_agent_is_called(bridge, reason):
     await bridge.stop()
@@ -194,7 +196,7 @@ async def test_an_unsent_control_ends_at_the_jobs_deadline(one_target: Target, w
         assert ("cancel", "dead", "refused") in await bridge.controls()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_nobody_answers_the_question(one_target: Target) -> None:
     async with Bridge(one_target, input_wait_timeout_s=0.5) as bridge:
         await bridge.receive(mention("a", text="ask color"))
@@ -257,7 +259,7 @@ async def test_a_cancel_during_a_poll_skips_the_poll_delay(
     assert await bridge.quiet() == [("denied", "task_canceled")]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_room_keeps_its_order_and_others_go_on(bridge: Bridge) -> None:
     await bridge.receive(
         mention("a", text="task inf first"),
@@ -302,7 +304,7 @@ async def test_an_undeliverable_reply_ends_dead(
     assert await bridge.quiet() == [("dead", reason)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_denied_mention_gets_one_notice(one_target: Target) -> None:
     async with Bridge(one_target, limits=Limits(room_queue_capacity=1)) as bridge:
         await bridge.receive(mention("a", text="task inf x"), mention("b"))
@@ -357,7 +359,7 @@ async def test_a_lost_answer_is_reconciled_where_that_is_enabled(one_target: Tar
         assert len(bridge.world.agent.sends) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("declared", [True, False])
 async def test_only_a_declared_and_enabled_target_is_sent_the_message_again(
     one_target: Target, declared: bool
@@ -374,7 +376,7 @@ async def test_only_a_declared_and_enabled_target_is_sent_the_message_again(
         assert len(agent.begun) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_the_conversation_is_kept_for_each_room_and_ghost(bridge: Bridge) -> None:
     for name in ("a", "b"):
         await bridge.receive(mention(name, text="reply x"))

@@ -49,7 +49,7 @@ async def test_an_uncertain_job_is_listed_explained_and_resolved(bridge: Bridge)
     assert len(bridge.world.agent.sends) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_uncertain_and_dead_jobs_are_resolved(bridge: Bridge) -> None:
     await bridge.receive(mention("a", text="reply x"))
     await bridge.quiet()

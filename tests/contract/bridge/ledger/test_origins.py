@@ -22,6 +22,8 @@ from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
 from tests.contract.bridge.ledger.test_unprompted import admit, job
 from tests.unit.bridge.sample_events import event, reply, text
 
+pytestmark = pytest.mark.suite("ci")
+
 USERS = events.Users(Ghosts.of("example.org", {"scout": "scout"}), frozenset())
 ACCESS = {
     "removed user": {"senders": AllowList((BOB,))},
@@ -109,7 +111,7 @@ async def test_a_request_that_waited_is_refused_once_its_sender_is_removed(one_t
         assert await bridge.quiet() == [("denied", "sender_not_allowed")]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     "limit", ["room_queue_capacity", "global_queue_capacity", "agent_queue_capacity"]
 )

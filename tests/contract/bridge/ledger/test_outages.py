@@ -34,7 +34,7 @@ def faulty(monkeypatch: pytest.MonkeyPatch, faults: int) -> None:
     monkeypatch.setattr(Contents, "answer", answer)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_reply_survives_a_homeserver_outage_of_days(
     bridge: Bridge,
 ) -> None:

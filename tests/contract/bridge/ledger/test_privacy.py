@@ -7,7 +7,7 @@ from tests.contract.bridge.ledger.chat import CAROL, DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import in_thread, reply
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 async def test_a_newcomer_cannot_show_the_agent_earlier_messages(chat):

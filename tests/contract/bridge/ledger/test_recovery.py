@@ -10,7 +10,7 @@ from tests.contract.bridge.ledger.kit import ROOM
 from tests.contract.bridge.ledger.stub_homeserver import refuse
 from tests.unit.bridge.sample_events import reply, text
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 async def test_a_reply_whose_response_was_lost_is_not_posted_again(chat):

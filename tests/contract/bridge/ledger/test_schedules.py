@@ -22,6 +22,8 @@ from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
 from tests.contract.bridge.ledger.test_unprompted import admit, job
 
+pytestmark = pytest.mark.suite("ci")
+
 
 async def notices(bridge):
     """Take the texts that wait to be posted."""
@@ -59,7 +61,7 @@ async def history(bridge):
     return [(entry["outcome"], entry["instants"]) for entry in reversed(entries)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_reminder_runs_once_and_leaves_no_text(bridge):
     for _ in "ab":  # a redelivery
         await command(bridge, "!schedule in 1h reply sesame", "same")
@@ -98,7 +100,7 @@ async def test_the_confirmation_has_the_rule_in_words_and_the_text(bridge):
     assert "Not scheduled: write the time zone" in await command(bridge, "!schedule at 9am ET go")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_after_downtime_only_the_latest_instant_runs(bridge):
     await command(bridge, "!schedule every 2h reply hello")
     await tick(bridge, hours=6, minutes=10)
@@ -116,7 +118,7 @@ async def test_a_stale_reminder_is_reported_with_its_text(bridge, age_s):
     assert "call Ada" in (await notices(bridge))[0]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_runs_never_overlap(bridge):
     await command(bridge, "!schedule every 1h task inf slow")
     await tick(bridge, seconds=20)
@@ -142,7 +144,7 @@ async def test_a_run_waits_for_a_full_queue_and_leaves_room_for_messages(one_tar
         assert bridge.world.rooms.said() == ["first", "second", "later"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_repeated_failures_pause_a_schedule_until_its_owner_resumes_it(one_target):
     async with Bridge(
         one_target, limits=Limits(schedules=ScheduleLimits(failures_max=2))
@@ -159,7 +161,7 @@ async def test_repeated_failures_pause_a_schedule_until_its_owner_resumes_it(one
         assert "next run" in await command(bridge, f"!schedule resume {name}")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_limits_and_ownership(one_target):
     async with Bridge(
         one_target, limits=Limits(schedules=ScheduleLimits(per_user_max=1))
@@ -240,7 +242,7 @@ async def test_a_declared_schedule_stops_until_its_new_room_is_found(one_target,
     assert [row["room_id"] for row in await bridge.rows()] == ["!new"]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_the_operator_undoes_the_operators_pause(bridge):
     name = (await command(bridge, "!schedule every 1h x")).split("`")[1]
     await command(bridge, "!schedule pause")
@@ -267,7 +269,7 @@ async def test_a_schedule_that_can_use_up_a_budget_gets_a_warning(one_target, bu
         assert "Warning" not in await command(bridge, "!schedule every 1h x", sender=BOB)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_agent_sees_and_moves_only_the_askers_schedules(bridge):
     own = (await command(bridge, "!schedule in 1h sesame")).split("`")[1]
     others = (await command(bridge, "!schedule in 1h x", sender=BOB)).split("`")[1]
@@ -333,7 +335,7 @@ async def test_an_agent_schedules_only_for_the_person_who_asked(bridge):
     assert sorted((row["owner"], row["room_id"]) for row in stored) == [(ALICE, ROOM), (BOB, ROOM)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_schedule_is_out_of_reach_of_other_rooms_agents_and_unprompted_runs(bridge):
     name = (await command(bridge, "!schedule in 1h x")).split("`")[1]
     requests = [{"remove": name}]

@@ -111,7 +111,7 @@ async def test_the_database_refuses_what_must_not_be(ended: Any, change: str) ->
     await ended.execute("UPDATE bridge_delegations SET generation = generation + 1")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_evidence_is_kept_as_long_as_it_must(one_target: Target) -> None:
     async with Bridge(one_target) as bridge:
         for n, text in enumerate(["reply x", "lost x", "fail", "reject"]):

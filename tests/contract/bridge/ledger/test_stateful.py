@@ -78,7 +78,7 @@ class Machines(RuleBasedStateMachine):
 
     @initialize()
     def begin(self) -> None:
-        self.loop.run_until_complete(self.ledger.execute(postgres.TRUNCATE))
+        self.loop.run_until_complete(self.ledger.execute(postgres.EMPTY))
         self.jobs: list[Model] = []
         self.count = 0
 

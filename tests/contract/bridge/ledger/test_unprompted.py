@@ -10,6 +10,8 @@ from corral.bridge.matrix.messages import RoomContents, locate_job
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 
+pytestmark = pytest.mark.suite("ci")
+
 
 def job(key, prompt="", **fields):
     given = {"origin": Origin.WEBHOOK, "name": "ci", "room_id": ROOM, "ghost": "scout"} | fields
@@ -21,7 +23,7 @@ async def admit(bridge, *jobs, **options):
         return await unprompted.admit(connection, jobs, bridge.policy.limits, **options)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_job_runs_once_even_after_its_row_is_purged(bridge):
     first, second = await admit(bridge, job("1", "reply one"), job("1", "reply two"))
     await bridge.quiet()
@@ -54,7 +56,7 @@ async def test_the_owner_gets_the_question(bridge):
     assert await bridge.quiet() == [("delivered", "answered")]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_without_an_owner_a_question_is_denied(bridge):
     await admit(bridge, job("1", "ask done"))
     await bridge.quiet()
@@ -71,7 +73,7 @@ async def test_a_quiet_job_posts_only_a_report(one_target):
         assert bridge.world.rooms.said() == [replies[1]]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_job_with_a_task_only_polls_and_leaves_the_rooms_context_alone(bridge):
     agent = bridge.world.agent
     task = await agent.send(ports.Submission("scout", "m", "old", None, "task 0 built", ALICE))

@@ -21,6 +21,8 @@ from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
 from tests.contract.bridge.ledger.test_with_agents import bridged
 
+pytestmark = pytest.mark.suite("ci")
+
 
 async def shows(bridge, text):
     await until_true(lambda: text in bridge.world.rooms.said(), PATIENCE_S, text)
@@ -135,7 +137,7 @@ async def test_a_muted_ghost_runs_nothing_and_another_one_says_so(bridge):
     assert bridge.world.agent.sends == []
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_interrupted_turn_is_unknown_and_only_its_asker_retries_it_once(bridge):
     assert (Outcome.INTERRUPTED, Outcome.POISONED) == a2a.INTERRUPTED_OUTCOMES
     failed = ports.TaskView("task-1", "c", ports.TaskState.FAILED, "Any words", notice="poisoned")

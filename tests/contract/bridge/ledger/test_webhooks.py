@@ -78,7 +78,7 @@ async def listening(target, auth="bearer", bridge=None, **hook):
             yield Sender(running, http, auth)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("auth", SCHEMES)
 async def test_only_an_authentic_delivery_runs_and_only_once(one_target, auth):
     async with listening(one_target, auth) as sender:
@@ -95,7 +95,7 @@ async def test_only_an_authentic_delivery_runs_and_only_once(one_target, auth):
         assert '\n{"n": 1}\n' in prompt
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_signed_timestamp_expires_and_a_rotating_sender_signs_twice(one_target):
     async with listening(one_target, "standard") as sender:
         for minutes in (-6, 6):
@@ -111,7 +111,7 @@ async def test_a_signed_timestamp_expires_and_a_rotating_sender_signs_twice(one_
 @pytest.mark.parametrize(
     ("auth", "ids", "again"),
     [
-        pytest.param("github", "12", "duplicate", marks=pytest.mark.quick),
+        pytest.param("github", "12", "duplicate", marks=pytest.mark.suite("quick")),
         ("bearer", ["", ""], "duplicate"),
         ("bearer", "12", "accepted"),
         ("standard", "12", "accepted"),
@@ -140,7 +140,7 @@ async def test_two_processes_admit_concurrent_copies_once(one_target, budget):
         assert sorted(await sent) == [(200, "duplicate"), (202, "accepted")]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_full_queue_answers_503_and_accepts_the_retry(one_target):
     async with listening(one_target, bridge={"room_queue_capacity": 2}) as sender:
         await sender.bridge.receive(mention("a", text="task inf busy"))
@@ -169,7 +169,7 @@ async def test_corral_up_holds_a_burst_from_a_forge_and_leaves_room_for_people(
         assert (await sender.bridge.receive(mention("a"))).accepted == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_only_stored_deliveries_use_up_the_rate(one_target):
     async with listening(one_target, rate_per_min=0.01, burst=2, events=["a"]) as sender:
         for body in [b'{"type": "a"}'] * 3 + [b'{"type": "b"}']:
@@ -179,7 +179,7 @@ async def test_only_stored_deliveries_use_up_the_rate(one_target):
         assert await sender.send(b'{"type": "a", "n": 3}') == (503, "rate_limited")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_database_failure_is_never_acknowledged(one_target, monkeypatch):
     async def fail(*_):
         raise LedgerError("down")
@@ -189,7 +189,7 @@ async def test_a_database_failure_is_never_acknowledged(one_target, monkeypatch)
         assert await sender.send() == (503, "unavailable")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_size_encoding_and_path_are_checked(one_target):
     async def chunks():
         yield b"x" * 1_000
@@ -206,6 +206,7 @@ async def test_size_encoding_and_path_are_checked(one_target):
             assert (await sender.post(b"{}", headers, path))[0] == 404
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(
     "body", [b"\xff" * 1_000, b'["%s"]' % (b"x" * (BODY_MAX_BYTES - 4))], ids=len
 )
@@ -276,7 +277,7 @@ async def test_a_delivery_that_was_over_budget_runs_once_when_redelivered(one_ta
         assert len(await sender.prompts()) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("expired", [False, True])
 async def test_the_operator_lets_a_failed_delivery_run_once_more(one_target, expired):
     async with listening(one_target, "standard", prompt="fail now") as sender:
@@ -296,7 +297,7 @@ async def test_the_operator_lets_a_failed_delivery_run_once_more(one_target, exp
             await webhooks.allow_redelivery(sender.bridge.pool, "ci", "1", "root")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_delivery_that_still_runs_cannot_be_allowed_again(one_target):
     async with listening(one_target, "standard", prompt="task inf x") as sender:
         await sender.send(b"{}", "1")
@@ -304,6 +305,7 @@ async def test_a_delivery_that_still_runs_cannot_be_allowed_again(one_target):
             await webhooks.allow_redelivery(sender.bridge.pool, "ci", "1", "root")
 
 
+@pytest.mark.suite("ci")
 async def test_a_storm_stops_at_the_cost_limit_and_can_be_redelivered(one_target, monkeypatch):
     monkeypatch.setattr(
         OneTask, "view", lambda task, view=OneTask.view: replace(view(task), cost=0.25)
@@ -350,7 +352,7 @@ async def test_records_expire_but_an_id_stays_known(one_target):
         assert await sender.send(b"{}", "1") == (200, "duplicate")
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("auth", "secret", "problem"),
     [("bearer", "short", "shorter than 16"), ("standard", "not base64, é" * 2, "base64")],

@@ -82,7 +82,7 @@ async def prepared(target: Target, bridge: Bridge) -> str:
         )
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_an_open_call_of_another_host_waits_for_its_lease(one_target: Target) -> None:
     async with Ledger(one_target, 1) as ledger, Bridge(one_target) as bridge:
         await bridge.stop()
@@ -108,7 +108,7 @@ def test_a_process_is_recognised_by_its_start_and_host() -> None:
     assert not Process(here.boot_id, "pid:[1]", here.pid, 0).has_exited()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 async def test_a_lost_lease_changes_nothing(target: Target) -> None:
     async with Ledger(target, 1) as ledger, Bridge(target) as bridge:
         await bridge.stop()
