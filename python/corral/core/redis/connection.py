@@ -205,7 +205,7 @@ async def _ask_sentinel(
         await client.aclose()
     if state is None:
         return "it monitors no primary of that name"
-    if not Sentinel([]).check_master_state(state, endpoint.service):  # type: ignore[no-untyped-call]
+    if not Sentinel([]).check_master_state(state, endpoint.service):  # type: ignore[no-untyped-call, unused-ignore]
         return "the primary is down and no replica has been promoted yet"
     return int(state["config-epoch"]), state["ip"], state["port"]
 
