@@ -1,4 +1,4 @@
-"""Run a command in its own process group with a timeout, and clean up its descendants.
+"""Run commands side by side in a process group with a timeout, and clean up their descendants.
 
 This process adopts orphaned descendants (PR_SET_CHILD_SUBREAPER), so it finds, stops and reports
 any server that a test left running.
@@ -6,6 +6,7 @@ any server that a test left running.
 
 import contextlib
 import ctypes
+import functools
 import os
 import select
 import signal
@@ -25,9 +26,9 @@ WAKE_MAX_S = 0.5
 
 @dataclass(frozen=True)
 class Ending:
-    """How the command ended. `status` is its exit status, or minus the signal that ended it."""
+    """How the commands ended. Each has its exit status, or minus the signal that ended it."""
 
-    status: int
+    statuses: list[int]
     took_s: float
     timed_out: bool = False
     interrupted: bool = False
@@ -43,27 +44,32 @@ class Bounded:
             raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
         self._statuses: dict[int, int] = {}
 
-    def run(self, argv: Sequence[str], *, bound_s: float, env: Mapping[str, str]) -> Ending:
+    def run(self, *commands: Sequence[str], bound_s: float, env: Mapping[str, str]) -> Ending:
         began = time.monotonic()
         timed_out = interrupted = False
         with _child_wakeups() as wake:
-            child = subprocess.Popen(argv, env=env, stdin=subprocess.DEVNULL, process_group=0)
+            start = functools.partial(subprocess.Popen, env=env, stdin=subprocess.DEVNULL)
+            children = [start(commands[0], process_group=0)]
+            children += [start(argv, process_group=children[0].pid) for argv in commands[1:]]
+            pids = [child.pid for child in children]
             try:
-                timed_out = not self._ended(child.pid, began + bound_s, wake)
+                timed_out = not self._ended(pids, began + bound_s, wake)
             except KeyboardInterrupt:
                 interrupted = True
             if timed_out or interrupted:
-                self._end_group(child.pid, wake)
-            child.returncode = self._statuses.pop(child.pid)
+                self._end_group(pids, wake)
+            for child in children:
+                child.returncode = self._statuses.pop(child.pid)
             leftovers = self._end_leftovers(wake, patient=not (timed_out or interrupted))
         took_s = time.monotonic() - began
-        return Ending(child.returncode, took_s, timed_out, interrupted, leftovers)
+        statuses = [child.returncode for child in children]
+        return Ending(statuses, took_s, timed_out, interrupted, leftovers)
 
-    def _ended(self, pid: int, deadline: float, wake: socket.socket) -> bool:
-        """Reap children until `pid` exits (true) or the deadline passes (false)."""
+    def _ended(self, pids: Sequence[int], deadline: float, wake: socket.socket) -> bool:
+        """Reap children until all `pids` exit (true) or the deadline passes (false)."""
         while True:
             self._reap()
-            if pid in self._statuses:
+            if all(pid in self._statuses for pid in pids):
                 return True
             if time.monotonic() >= deadline:
                 return False
@@ -74,11 +80,11 @@ class Bounded:
             while (found := os.waitpid(-1, os.WNOHANG))[0] != 0:
                 self._statuses[found[0]] = os.waitstatus_to_exitcode(found[1])
 
-    def _end_group(self, pid: int, wake: socket.socket) -> None:
+    def _end_group(self, pids: Sequence[int], wake: socket.socket) -> None:
         for number, grace_s in STOP_SIGNALS:
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(pid, number)
-            if self._ended(pid, time.monotonic() + grace_s, wake):
+                os.killpg(pids[0], number)
+            if self._ended(pids, time.monotonic() + grace_s, wake):
                 break
 
     def _end_leftovers(self, wake: socket.socket, *, patient: bool) -> list[str]:

@@ -1,7 +1,7 @@
 """`./corral test [--full | --quick | --ci] [STAGE | TEST]… [-k EXPR] [-- PYTEST_OPTION…]`.
 
 Without arguments it runs the quick suite (tests/suites.py). A named stage or test runs in full.
-A stage is one pytest run, on every core, in its own process group and with a timeout.
+A stage runs pytest in parallel, in its own process group and with a timeout.
 It fails if it leaves a process running or finds no test. With CI=true a skipped test fails too.
 
 The last line is `N passed, N failed, N skipped`. Exit status: 0, 1 (a failure), 64 (usage), 69 (the
@@ -16,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -38,6 +38,7 @@ class Stage:
     by_file: bool = False  # each file stays on one worker, which starts its servers once
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
     folders: tuple[str, ...] = ()  # in tests/; by default the one named by the title
+    parts: tuple[str, ...] = ()  # folders with a pytest process of their own, in place of workers
 
     @property
     def name(self) -> str:
@@ -77,14 +78,12 @@ STAGES = (
     Stage("contract", 2400, floor=True, folders=OLDEST_CONTRACT),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
-# The quick suite is a single run, so that no core idles between folders. Long tests come first.
-QUICK = Stage(
-    "quick",
-    1800,
-    spare_workers=1,
-    folders=("crash", "contract", "lint", "nix", "unit"),
-)
-SINGLE_RUNS = {"quick": QUICK, "ci": replace(QUICK, title="ci", spare_workers=2)}
+# Each of these is a single stage, so that no core idles between folders. Long tests come first.
+WITHOUT_VM = ("crash", "contract", "lint", "nix", "unit")
+SUITES = {
+    "quick": Stage("quick", 900, folders=WITHOUT_VM, parts=("unit", "contract/bridge", "crash")),
+    "ci": Stage("ci", 2400, folders=WITHOUT_VM, spare_workers=2),
+}
 
 
 @dataclass
@@ -145,7 +144,7 @@ def parse(arguments: list[str]) -> Selection:
     name = "ci" if parsed.ci else "quick" if quick else "full"
     is_partial, parallel = name in suites.PARTIAL, not (parsed.one_by_one or narrowed)
     if is_partial and not (parsed.targets or parsed.k):
-        return Selection((SINGLE_RUNS[name],), tests, options, narrowed, parallel, name)
+        return Selection((SUITES[name],), tests, options, narrowed, parallel, name)
     chosen = tuple(
         stage
         for stage in STAGES
@@ -156,6 +155,24 @@ def parse(arguments: list[str]) -> Selection:
     if not chosen:
         raise UsageError(f"the {name} suite has no such stage; leave out --{name}")
     return Selection(chosen, tests, options, narrowed, parallel, name)
+
+
+def divide_stage(stage: Stage, selection: Selection) -> list[list[str]]:
+    """Return the arguments of each pytest process.
+
+    Every xdist worker collects the whole stage. For short tests, disjoint parts are faster.
+    """
+    tests = selection.tests.get(stage.title) or stage.paths
+    if not selection.parallel:
+        return [tests]
+    if not stage.parts:
+        workers = suites.cores() + stage.spare_workers
+        mode = "loadfile" if stage.by_file else "worksteal"
+        return [[f"-n{workers}", f"--dist={mode}", "--no-loadscope-reorder", *tests]]
+    parts = [f"tests/{part}" for part in stage.parts]
+    rest = [path for path in tests if path not in parts] + [f"--ignore={part}" for part in parts]
+    dots = "--override-ini=console_output_style=classic"  # the processes share the terminal
+    return [[dots, *rest], *([dots, part] for part in parts)]
 
 
 def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
@@ -173,15 +190,14 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
         "PYTHONUNBUFFERED": "1",
     }
     scratch = Path(tempfile.mkdtemp(prefix="ct"))  # a short name: the tests put sockets below it
-    report = scratch / "junit.xml"
-    argv = [python, "-P", "-m", "pytest", "-q", "--no-header", f"--basetemp={scratch / 't'}"]
-    if selection.parallel:
-        argv += ["-n", str(suites.cores() + stage.spare_workers), "--no-loadscope-reorder"]
-        argv += ["--dist=loadfile" if stage.by_file else "--dist=worksteal"]
-    tests = selection.tests.get(stage.title) or stage.paths
-    argv += [f"--junitxml={report}", *selection.options, *tests]
-    ending = Bounded().run(argv, bound_s=stage.timeout_s, env=env)
-    count_outcomes(report, result)
+    argv = [python, "-P", "-m", "pytest", "-q", "--no-header", *selection.options]
+    commands = [
+        [*argv, f"--basetemp={scratch}/{number}", f"--junitxml={scratch}/{number}.xml", *arguments]
+        for number, arguments in enumerate(divide_stage(stage, selection))
+    ]
+    ending = Bounded().run(*commands, bound_s=stage.timeout_s, env=env)
+    for report in scratch.glob("*.xml"):
+        count_outcomes(report, result)
     add_stage_failures(result, ending, may_be_empty=selection.narrowed)
     if not result.failed:
         shutil.rmtree(scratch, ignore_errors=True)
@@ -190,7 +206,7 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
 
 def count_outcomes(report: Path, result: Result) -> None:
     """An expected failure counts as skipped, because it proves nothing."""
-    for case in ET.parse(report).iter("testcase") if report.exists() else ():  # noqa: S314
+    for case in ET.parse(report).iter("testcase"):  # noqa: S314
         tags = {child.tag for child in case}
         if tags & {"failure", "error"}:
             result.failed += 1
@@ -203,13 +219,16 @@ def count_outcomes(report: Path, result: Result) -> None:
 def add_stage_failures(result: Result, ending: Ending, *, may_be_empty: bool) -> None:
     """Add the failures that belong to no single test."""
     result.took_s, result.interrupted = ending.took_s, ending.interrupted
-    empty = ending.status == pytest.ExitCode.NO_TESTS_COLLECTED
+    empty = pytest.ExitCode.NO_TESTS_COLLECTED
+    errors = [status for status in ending.statuses if status not in {0, empty}]
     if ending.interrupted:
         result.fail("interrupted")
     elif ending.timed_out:
         result.fail(f"timed out after {result.stage.timeout_s} s")
-    elif ending.status and not result.failed and not (empty and may_be_empty):
-        result.fail("no test ran" if empty else f"pytest exited with status {ending.status}")
+    elif errors and not result.failed:
+        result.fail(f"pytest exited with status {errors[0]}")
+    elif set(ending.statuses) == {empty} and not may_be_empty:
+        result.fail("no test ran")
     if ending.leftovers:
         result.fail(f"left running: {', '.join(ending.leftovers)}")
 

@@ -30,7 +30,8 @@ def cores() -> int:
 def mark_cases(cases: Iterable[object], chosen: object, marker: pytest.MarkDecorator) -> list:
     """Return the parameters of a test, with the marker on the chosen one."""
     cases = list(cases)
-    cases[cases.index(chosen)] = pytest.param(chosen, marks=marker)
+    values = chosen if isinstance(chosen, tuple) else (chosen,)
+    cases[cases.index(chosen)] = pytest.param(*values, marks=marker)
     return cases
 
 

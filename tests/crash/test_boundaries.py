@@ -10,11 +10,7 @@ from tests.harness.inbound.trial import Trial
 
 def choose_suite(trial: Trial) -> pytest.MarkDecorator:
     """CI kills the process that owns each point."""
-    if trial.name in {
-        "cowboy.go.sent-daemon",
-        "cowboy.outbox.added-daemon",
-        "runner.go.written-runner",
-    }:
+    if trial.name in {"cowboy.go.sent-daemon", "runner.go.written-runner"}:
         return pytest.mark.suite("quick")
     point, _, victim = trial.name.rpartition("-")
     owner = "runner" if point.startswith("runner.") else "daemon"

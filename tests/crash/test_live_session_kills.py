@@ -54,12 +54,10 @@ async def kept_up(live: Live, house: House) -> None:
 
 
 @pytest.mark.parametrize(
-    "kill",
+    ("point", "victims"),
     suites.mark_cases(KILLS, ("cowboy.answer.committed", "self"), pytest.mark.suite("quick")),
-    ids="-".join,
 )
-async def test_killed(live: Live, kill: tuple[str, str]) -> None:
-    point, victims = kill
+async def test_killed(live: Live, point: str, victims: str) -> None:
     arms = {owner(point): {0: (f"{point}:1={victims}",)}}
     async with House(PAIRS[0], only=("a2a",), changes=live.source(), arms=arms) as house:
         await house.start()

@@ -41,7 +41,7 @@ def test_an_unknown_stage_is_refused_with_the_list(target, capsys):
 
 
 def test_every_path_of_a_stage_exists():
-    paths = [path for stage in (*stages.STAGES, stages.QUICK) for path in stage.paths]
+    paths = [path for stage in (*stages.STAGES, *stages.SUITES.values()) for path in stage.paths]
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
@@ -108,14 +108,15 @@ def test_long(): subprocess.run(f"kill {os.environ['RUNNER']}; sleep 600", shell
 """
 
 
-def run_stage(tmp_path, tests, timeout_s, *options):
+def run_stage(tmp_path, tests, timeout_s, *options, parts=()):
     folder = tmp_path / "tests" / "lint"
-    folder.mkdir(parents=True)
+    folder.mkdir(parents=True, exist_ok=True)
     (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = -p no:valkey\n")
     (folder / "test_sample.py").write_text(f"import os, subprocess, pytest\n{tests}\n")
     program = (
         "import os, sys; from tests import stages as s; os.environ['RUNNER'] = str(os.getpid());"
-        f"s.STAGES = (s.Stage('lint', {timeout_s}),); sys.exit(s.main(sys.argv[1:]))"
+        f"s.STAGES = (s.Stage('lint', {timeout_s}, parts={parts}),);"
+        "sys.exit(s.main(sys.argv[1:]))"
     )
     env = {"PYTHONPATH": f"{ROOT / 'python'}:{ROOT}", "CI": "true", "TMPDIR": str(tmp_path)}
     return subprocess.run(
@@ -147,3 +148,13 @@ def test_an_interrupted_stage_shows_its_failures(tmp_path):
     done = run_stage(tmp_path, INTERRUPTED, 200, "--one-by-one")
     assert re.search(r"E +assert 6 == 7", done.stdout), done.stdout + done.stderr
     assert done.stdout.endswith("\n0 passed, 2 failed, 0 skipped\n")  # the interrupt is one
+
+
+@pytest.mark.parametrize("fault", ["assert False", "os.kill(os.getpid(), 9)"])
+def test_a_fault_in_one_part_counts_once(tmp_path, fault):
+    part = tmp_path / "tests" / "lint" / "part"
+    part.mkdir(parents=True)
+    (part / "test_part.py").write_text(f"import os\ndef test_fault(): {fault}\n")
+    done = run_stage(tmp_path, "def test_pass(): pass", 200, parts=("lint/part",))
+    assert done.stdout.endswith("\n1 passed, 1 failed, 0 skipped\n"), done.stdout + done.stderr
+    assert done.returncode == 1

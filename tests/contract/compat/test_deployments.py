@@ -109,7 +109,7 @@ def install_service(shell, url):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("from_backup", [False, True])
+@pytest.mark.parametrize("from_backup", [pytest.param(False, marks=pytest.mark.suite("ci")), True])
 async def test_a_service_keeps_its_account_session_and_clone(
     shell, server, bot, alice, from_backup
 ):

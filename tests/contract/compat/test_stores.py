@@ -1,6 +1,7 @@
 """A release writes its stores and is killed. The current code finishes the work from them."""
 
 import asyncio
+import itertools
 import json
 import re
 import subprocess
@@ -137,8 +138,13 @@ def open_shells(release, folder):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("from_backup", [False, True])
-@pytest.mark.parametrize("release", RELEASES, indirect=True)
+@pytest.mark.parametrize(
+    ("release", "from_backup"),
+    suites.mark_cases(
+        itertools.product(RELEASES, [False, True]), ("0.1", False), pytest.mark.suite("ci")
+    ),
+    indirect=["release"],
+)
 def test_open_work_finishes_and_finished_work_stays(release, reachable, from_backup):
     ready_to_start()
     base, old, new = open_shells(release, reachable)
@@ -187,7 +193,11 @@ async def approve(shell, question):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.2", "0.3", "0.4"], indirect=True)
+@pytest.mark.parametrize(
+    "release",
+    suites.mark_cases(["0.2", "0.3", "0.4"], "0.4", pytest.mark.suite("ci")),
+    indirect=True,
+)
 def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
     ready_to_start()
     base, old, new = open_shells(release, reachable)

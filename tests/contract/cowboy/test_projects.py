@@ -47,7 +47,7 @@ async def read_directory(chat):
     return Path((await chat.say("sh pwd")).content.decode().rpartition("\n")[2])
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_two_conversations_change_one_file_and_each_gets_its_own(house, root):
     chats = {"first": Chat(house), "second": Chat(house)}
     prompts = (chat.say(f"!project Shop write report.md {word}") for word, chat in chats.items())
@@ -64,7 +64,7 @@ async def test_two_conversations_change_one_file_and_each_gets_its_own(house, ro
     assert git(root / "shop", "branch") == "* main"
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_senders_choose_a_name_and_never_a_path(house, root):
     chat = Chat(house)
     assert b"1. shop: The web shop\n2. wiki\n" in (await chat.say("!project")).content

@@ -107,7 +107,7 @@ async def test_a_failure_or_a_quiet_reply_still_shows_what_was_heard(house):
     assert await speak(chat, "echo hello", text=asked) == "NOTHING_TO_REPORT"
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_a_transcript_approves_nothing_and_runs_no_command(house, state):
     chat = Chat(house, "chat")
     for said in ("/clear", "/logout", "!mode plan", "!usage"):

@@ -229,7 +229,7 @@ VALUES = st.recursive(
 TABLES = st.dictionaries(st.text(), st.dictionaries(st.text(), VALUES, max_size=2), max_size=2)
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(TABLES, TABLES)
 def test_written_toml_reads_back(old, new):

@@ -48,6 +48,7 @@ def build(folder, scratch, leftovers=()):
     return next(scratch.glob("corral-*.whl"))
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("folder", [".", "python"])
 def test_the_wheel_has_exactly_the_commits_files(folder, tmp_path):
     wanted = [repository.name(path) for path in repository.files()]

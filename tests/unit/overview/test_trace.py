@@ -130,6 +130,7 @@ WHOLE = [
 ]  # fmt: skip
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("any_id", IDS)
 async def test_each_id_leads_to_the_whole_chain(host: Host, any_id: str) -> None:
     found = await host.trace(any_id)
@@ -221,6 +222,7 @@ def open_until(host: Host, kind: str) -> None:
             host.wake = {**THE_WAKE}
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(
     ("kind", "gap", "todo"),
     [
@@ -290,6 +292,7 @@ OF_BRIDGE: list[tuple[dict[str, Any], str]] = [
 ]  # fmt: skip
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize(("job", "gap"), OF_BRIDGE)
 async def test_gap_names_the_bridges_next_step(host: Host, job: dict[str, Any], gap: str) -> None:
     """Everything behind it is done; what it has not recorded may be so."""

@@ -11,6 +11,15 @@ from tests.harness.bridge.nio_person import ok, shown
 
 
 @pytest.mark.suite("quick")
+async def test_it_answers_in_an_encrypted_chat():
+    async with account_stack() as stack, stack.sender(ALICE) as alice:
+        await stack.start(BRIDGE)
+        room = await stack.accept_chat(alice)
+        await alice.sees(room, GHOST, "Hi, I am echo")
+        await alice.ask(room)
+        assert await alice.ciphertexts(room)
+
+
 async def test_it_opens_an_encrypted_chat_and_restarts_without_a_login():
     async with account_stack(plain_direct_chats=False) as stack, stack.sender(ALICE) as alice:
         await stack.start(BRIDGE)

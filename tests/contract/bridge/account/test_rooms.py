@@ -28,6 +28,11 @@ bridge, direct, group = encrypted.bridge, encrypted.direct, encrypted.group
 alice, bob = encrypted.alice, encrypted.bob
 
 
+@pytest.mark.suite("ci")
+async def test_typed_mentions_follow_ups_and_replies(bridge, alice, bob, group):
+    await encrypted.test_typed_mentions_follow_ups_and_replies(bridge, alice, bob, group)
+
+
 class Accounts(BridgeStack):
     def _synapse_options(self):
         return synapse.Options(SERVER_NAME, self.facts["synapse_port"])

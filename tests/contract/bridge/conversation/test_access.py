@@ -116,7 +116,7 @@ async def test_an_encrypted_room_gets_one_notice(bridge, alice):
     assert [shown(one)["body"] for one in said] == [NOTICES["room_encrypted"]]
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_no_plaintext_answer_goes_to_a_room_that_became_encrypted(bridge, alice, direct):
     asked = await alice.say(direct, "slow 999 secret")
     await alice.sees(direct, ECHO, PLACEHOLDER)
@@ -132,7 +132,7 @@ async def test_no_plaintext_answer_goes_to_a_room_that_became_encrypted(bridge, 
     assert "secret" not in str(alice.messages(direct, ECHO))
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_no_plaintext_answer_overtakes_the_news_of_encryption(bridge, alice, direct):
     asked = await alice.say(direct, "slow 999 secret")
     await alice.sees(direct, ECHO, PLACEHOLDER)

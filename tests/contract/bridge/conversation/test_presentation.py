@@ -114,7 +114,7 @@ async def test_cancel_needs_no_target(alice, direct):
     await alice.sees(direct, ECHO, f"Canceled by {alice.user_id}.")
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_nobody_else_can_cancel_a_request(alice, bob, group):
     asked = await alice.say(group, "@echo slow 999 mine")
     await bob.say(group, "!cancel", reply_to=asked)

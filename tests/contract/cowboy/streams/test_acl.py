@@ -20,6 +20,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError, ResponseErr
 from corral.local.servers.redis import Login, RedisServer, find_server
 from corral.local.servers.redis_client import ANSWER_TIMEOUT_S
 from corral.local.stack.topology import Topology, load_rendered, private_base
+from tests import suites
 from tests.contract import acl_policy as policy
 
 pytestmark = pytest.mark.suite("ci")
@@ -63,7 +64,7 @@ class Deployment:
         return log
 
 
-@pytest.fixture(scope="module", params=["redis", "valkey"])
+@pytest.fixture(scope="module", params=suites.mark_servers(["redis", "valkey"]))
 def deployment(request: pytest.FixtureRequest) -> Iterator[Deployment]:
     _, binary = find_server(request.param)
     base = private_base()

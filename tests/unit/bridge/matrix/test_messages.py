@@ -61,6 +61,7 @@ def test_every_reason_has_a_text_of_its_own() -> None:
     assert len(set(NOTICES.values())) == len(NOTICES)
 
 
+@pytest.mark.suite("ci")
 @given(ANY_TEXT, st.sampled_from([1, 500, 3_000]))
 @example("\\u0000", 1)
 @example("\0", 1)

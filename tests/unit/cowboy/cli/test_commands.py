@@ -127,6 +127,7 @@ class TestAdopt:
             "nothing to adopt: no source of scout is blocked\n",
         )
 
+    @pytest.mark.suite("ci")
     @pytest.mark.parametrize(("typed", "code"), [(b"y\n", 0), (b"n\n", 130), (b"\n", 130)])
     def test_at_a_terminal_it_explains_and_asks(self, typed: bytes, code: int, host: Host) -> None:
         host.add("scout")
