@@ -76,6 +76,7 @@ async def send_in_subprocess(url, trusted):
     return out.decode().strip()
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("host", "trusted", "answer"),
     [

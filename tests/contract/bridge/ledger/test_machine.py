@@ -212,6 +212,7 @@ async def test_the_tasks_deadline_ends_it(one_target: Target) -> None:
         assert len(bridge.world.agent.cancels) == 1
 
 
+@pytest.mark.suite("quick")
 async def test_a_task_times_out_despite_auth_failures(one_target: Target) -> None:
     async with Bridge(one_target, agent=AgentPolicy(task_timeout_s=0.5)) as bridge:
         bridge.world.agent.get_answers = [AuthFailed("http_401")] * 10_000

@@ -113,6 +113,7 @@ def test_a_start_without_the_database_fails_after_its_timeout(tmp_path: Path) ->
     assert "a-password" not in log
 
 
+@pytest.mark.suite("quick")
 async def test_one_replica_takes_transactions_and_another_takes_over(
     one_target: Target, tmp_path: Path, http: aiohttp.ClientSession
 ) -> None:

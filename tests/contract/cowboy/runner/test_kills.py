@@ -75,6 +75,7 @@ def test_an_unrelated_process_with_the_token_is_killed(world: World) -> None:
         assert stranger.wait(WAIT_S) == -signal.SIGKILL
 
 
+@pytest.mark.suite("quick")
 def test_other_processes_are_never_killed(world: World) -> None:
     environment = {"CORRAL_RUN_TOKEN": "0" * 32, "NOT_CORRAL_RUN_TOKEN": "x"}
     with worlds.sleeper(environment) as bystander:
@@ -88,6 +89,7 @@ def test_other_processes_are_never_killed(world: World) -> None:
         assert bystander.poll() is None
 
 
+@pytest.mark.suite("quick")
 def test_a_kill_before_go_executes_nothing(world: World) -> None:
     ran = world.directory / "ran"
     world.program(*shell(f"touch {ran}"))

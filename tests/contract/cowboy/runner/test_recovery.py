@@ -21,6 +21,7 @@ def _ticks() -> int:
     return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
 
 
+@pytest.mark.suite("quick")
 def test_a_new_runner_ends_all_old_runs_before_it_listens(contained: World) -> None:
     trees = TREES | HIDDEN if in_cgroup(contained) else TREES
     families = Families(contained, trees)
@@ -35,6 +36,7 @@ def test_a_new_runner_ends_all_old_runs_before_it_listens(contained: World) -> N
     assert contained.records == []
 
 
+@pytest.mark.suite("quick")
 def test_a_reused_pid_is_not_killed(world: World) -> None:
     """As after the kernel has given the number to another process."""
     world.program(*shell(STAY))
@@ -56,6 +58,7 @@ def test_a_reused_pid_is_not_killed(world: World) -> None:
         assert stranger.poll() is None
 
 
+@pytest.mark.suite("quick")
 def test_records_of_another_boot_kill_nothing_and_are_unknown(world: World) -> None:
     world.program(*shell(STAY))
     daemon = world.up()
