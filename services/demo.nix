@@ -25,6 +25,6 @@ writeShellApplication {
   ];
   text = ''
     export CORRAL_SYNAPSE_PYTHON=${synapse}/bin/python3
-    exec python3 -P -m corral.local.demo "$@"
+    exec python3 -P -m corral.demo.main "$@"
   '';
 }

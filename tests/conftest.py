@@ -127,7 +127,7 @@ def blocking_detector() -> BlockBuster:
     """Only calls that come from the package count: a test may read a file itself. `corral.local`
     drives processes from outside and is no service, so its own frames do not count either.
     """
-    detector = BlockBuster("corral", excluded_modules=["corral.local"])
+    detector = BlockBuster("corral", excluded_modules=["corral.demo", "corral.local"])
     for function in ("os.stat", "io.TextIOWrapper.read", "io.BufferedReader.read"):
         # The driver looks for the user's password file whenever it connects.
         detector.functions[function].can_block_in(

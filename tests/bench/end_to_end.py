@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
-from corral.local.checker.ledger import copy_ledger
+from corral.demo.checker.ledger import copy_ledger
 from corral.local.servers import synapse, wait
 from corral.local.servers.matrix_client import Event, Person, replies_to
 from corral.local.servers.ports import free_port

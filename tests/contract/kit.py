@@ -23,8 +23,8 @@ from corral.cowboy.daemon.service import Daemon
 from corral.cowboy.runner.supervision import processes
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams.connection import Wire, connection_to
-from corral.local.checker.evidence import Effect
-from corral.local.checker.ledger import copy_ledger, read_effects
+from corral.demo.checker.evidence import Effect
+from corral.demo.checker.ledger import copy_ledger, read_effects
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, RUNNER, Deployment, Options
 from tests.contract.streams import (

@@ -17,7 +17,7 @@ PARTS = ("mentions", "wakes")
 @pytest.mark.timeout(BOUND_S + 60)
 def test_the_demo_holds_what_it_promises_and_draws_it(tmp_path: Path, seed: int) -> None:
     ready_to_start()
-    argv = [sys.executable, "-m", "corral.local.demo", "--json", "--seed", str(seed)]
+    argv = [sys.executable, "-m", "corral.demo.main", "--json", "--seed", str(seed)]
     done = subprocess.run(
         [*argv, "--report", "run.html"],
         env=base_environment(),

@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 
 from corral.cowboy.runner.supervision import processes
-from corral.local.checker.evidence import Evidence
-from corral.local.checker.inbound import reconcile
-from corral.local.checker.ledger import read_effects
-from corral.local.scenarios.collect import collect
+from corral.demo.checker.evidence import Evidence
+from corral.demo.checker.inbound import reconcile
+from corral.demo.checker.ledger import read_effects
+from corral.demo.scenarios.collect import collect
+from corral.demo.workload import send_all
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
 from corral.local.stack.plan import Planned
-from corral.local.stack.workload import send_all
 from tests.harness.inbound import boundaries
 from tests.harness.inbound.trial import Trial, edit_for, launch_for
 

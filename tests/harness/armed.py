@@ -222,7 +222,7 @@ def main(argv: Sequence[str], cli: Callable[[], object] | None = None) -> None:
     if options.blockbuster:
         from blockbuster import BlockBuster
 
-        trap.detector = BlockBuster("corral", excluded_modules=["corral.local"])
+        trap.detector = BlockBuster("corral", excluded_modules=["corral.demo", "corral.local"])
         trap.detector.activate()
     sys.argv = [options.program, *rest]
     cli()

@@ -22,7 +22,7 @@ OWN_TRANSACTIONS = {
     "python/corral/core/sqlite/files.py",
     "python/corral/core/sqlite/reader.py",
     "python/corral/core/sqlite/writer.py",
-    "python/corral/local/checker/ledger.py",  # looks at a ledger from outside, read-only
+    "python/corral/demo/checker/ledger.py",  # looks at a ledger from outside, read-only
 }
 
 

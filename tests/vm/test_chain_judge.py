@@ -3,7 +3,7 @@
 import pytest
 from pydantic import TypeAdapter
 
-from corral.local.checker.evidence import Effect, Evidence, Leftovers, Policy
+from corral.demo.checker.evidence import Effect, Evidence, Leftovers, Policy
 from tests.vm.programs.chain import Behind, left_over, unfinished
 
 ENDED = [

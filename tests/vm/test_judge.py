@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from corral.local.checker.evidence import Binding, Sent, TurnRow
+from corral.demo.checker.evidence import Binding, Sent, TurnRow
 from tests.vm.programs.judge import unremembered
 
 TRIED = Sent(1, "chat", "", "normal", Binding(message_id="m-1"), "said", "sha", 5)

@@ -21,16 +21,17 @@ from corral.bridge.account.service import AccountIntake, locate_homeserver, reco
 from corral.bridge.account.session import Account, open_accounts
 from corral.bridge.alerts.operator_room import OperatorRoom
 from corral.bridge.alerts.watch import AlertWatch
-from corral.bridge.appservice import catchup, events, server
-from corral.bridge.appservice.addressing import Addressing
-from corral.bridge.appservice.catchup import CatchUp
-from corral.bridge.appservice.invites import InviteHandler
-from corral.bridge.appservice.lookups import Lookups
-from corral.bridge.appservice.loops import LoopBreaker
-from corral.bridge.appservice.mentions import Ghosts
-from corral.bridge.appservice.room_notices import RoomNotices
+from corral.bridge.appservice import server
 from corral.bridge.commands import AgentProfile
 from corral.bridge.errors import LedgerError
+from corral.bridge.intake import catchup, events
+from corral.bridge.intake.addressing import Addressing
+from corral.bridge.intake.catchup import CatchUp
+from corral.bridge.intake.invites import InviteHandler
+from corral.bridge.intake.lookups import Lookups
+from corral.bridge.intake.loops import LoopBreaker
+from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.intake.room_notices import RoomNotices
 from corral.bridge.ledger import conversations, declared
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import (

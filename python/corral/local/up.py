@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core.errors import CorralError
+from corral.demo.checker.evidence import Seen
+from corral.demo.workload import Reader
 from corral.local import bridge_up, hints, up_options
-from corral.local.checker.evidence import Seen
 from corral.local.stack import own_agent
 from corral.local.stack.console import ConsoleSocket
 from corral.local.stack.cowboy import REDIS, Deployment, Options
@@ -22,7 +23,6 @@ from corral.local.stack.lifecycle import run_until_interrupted
 from corral.local.stack.mode import EMBEDDED, Mode
 from corral.local.stack.operator_env import leave_only, write_environment
 from corral.local.stack.resident import Resident
-from corral.local.stack.workload import Reader
 from corral.local.up_options import PROCESSES
 
 

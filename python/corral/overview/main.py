@@ -39,7 +39,8 @@ class LocalCommand(click.Command):
         return args
 
     def invoke(self, ctx: click.Context) -> Any:
-        module = importlib.import_module(f"corral.local.{self.name}")
+        path = "demo.main" if self.name == "demo" else f"local.{self.name}"
+        module = importlib.import_module(f"corral.{path}")
         return getattr(module, "run_program", module.main)(ctx.args)
 
 

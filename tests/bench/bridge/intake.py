@@ -9,9 +9,9 @@ from typing import Any
 import asyncpg
 
 from corral.bridge import ids
-from corral.bridge.appservice import events
-from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.incoming import Mention
+from corral.bridge.intake import events
+from corral.bridge.intake.mentions import Ghosts
 from corral.core.errors import UnavailableError
 from corral.core.sqlfiles import load_sql
 from corral.local.servers import wait

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from corral.cowboy import domain
-from corral.local import bridge_up, demo, up, up_options
+from corral.demo import main as demo
+from corral.local import bridge_up, up, up_options
 from corral.local.stack.topology import base_environment
 from tests.contract.compat import interface
 from tests.contract.compat.releases import RELEASES

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 import redis
 
+from corral.demo.checker.ledger import copy_ledger
 from corral.local.agents.scripted import prompt_for
-from corral.local.checker.ledger import copy_ledger
 from corral.local.stack.cowboy import DAEMON, RUNNER, plain_launch
 from tests.contract.kit import AGENT, TIMEOUT_S, Backend, House, each_completed
 

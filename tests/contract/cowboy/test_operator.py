@@ -11,9 +11,9 @@ import redis
 
 from corral.cowboy.settings import RedisEndpoint
 from corral.cowboy.streams import admin
+from corral.demo.workload import Reader
 from corral.local.agents.scripted import prompt_for
 from corral.local.stack.cowboy import RUNNER
-from corral.local.stack.workload import Reader
 from tests.contract.kit import AGENT, Backend, House, only_answer
 
 OPERATOR = "operator"

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from corral.demo.checker.mentions import LIVE
+from corral.demo.checker.wakes import check_wakes
+from corral.demo.scenarios.live_session import PILOT_SESSION, PROCESSES, REPO, Pilot, woken_in
+from corral.demo.scenarios.wakes import Wakes
 from corral.local.agents.scripted import answer, prompt_for
-from corral.local.checker.mentions import LIVE
-from corral.local.checker.wakes import check_wakes
-from corral.local.scenarios.live_session import PILOT_SESSION, PROCESSES, REPO, Pilot, woken_in
-from corral.local.scenarios.wakes import Wakes
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Supervisor, left_behind
 from corral.local.stack.cowboy import Deployment, Options
@@ -34,7 +34,7 @@ def test_an_interrupt_stops_the_demo_while_readers_connect(
     with (
         printed.open("w") as file,
         subprocess.Popen(
-            [sys.executable, "-m", "corral.local.demo", "--seed", "6"],
+            [sys.executable, "-m", "corral.demo.main", "--seed", "6"],
             env=base_environment(),
             cwd=tmp_path,
             stdout=subprocess.DEVNULL,

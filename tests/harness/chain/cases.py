@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
-from corral.local.checker.mentions import Reply, collect_replies
+from corral.demo.checker.mentions import Reply, collect_replies
+from corral.demo.scenarios.mentions import GHOSTS
 from corral.local.say import label, related
-from corral.local.scenarios.mentions import GHOSTS
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, shown, unless_down
 from corral.local.stack.bridge import ghost_of

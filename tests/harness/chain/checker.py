@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral.bridge.domain import TERMINAL, State
+from corral.demo.checker.rules import TERMINAL as OVER_TURNS
 from corral.gateway.domain import ENDED
-from corral.local.checker.rules import TERMINAL as OVER_TURNS
 from corral.local.servers import wait
 from corral.local.stack.gateway import SOURCE
 from tests.harness.chain.cases import Talk

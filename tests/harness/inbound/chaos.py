@@ -19,9 +19,9 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local.checker.inbound import Summary
-from corral.local.report import html_data
-from corral.local.report.terminal import rows
+from corral.demo.checker.inbound import Summary
+from corral.demo.report import html_data
+from corral.demo.report.terminal import rows
 from corral.local.servers.redis import find_servers
 from corral.local.stack.topology import load_rendered
 from tests.harness.armed import known_points

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from corral.local.report.html_page import Hop, Page
+from corral.demo.report.html_page import Hop, Page
 from tests.harness.inbound.trial import Drawn, Result
 
 VIOLATIONS_MAX = 100

@@ -3,7 +3,7 @@
 import random
 from collections.abc import Mapping, Sequence
 
-from corral.local.scenarios.faults import Fault
+from corral.demo.scenarios.faults import Fault
 from corral.local.stack.plan import Mix
 from tests.contract.proxy import Cut
 from tests.harness.armed import Arm

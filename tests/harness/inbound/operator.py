@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 
 from corral.core.errors import UnavailableError
-from corral.local.checker.evidence import Seen
+from corral.demo.checker.evidence import Seen
 from corral.local.servers import wait
 from corral.local.stack.cowboy import Deployment
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from corral.bridge.appservice import events
 from corral.bridge.incoming import Mention
+from corral.bridge.intake import events
 from corral.local.servers.matrix_client import shown
 from tests.bench.bridge import intake, jobs, main, report, rooms, stand
 from tests.bench.report import MIB

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from corral.bridge.appservice.events import Users
-from corral.bridge.appservice.mentions import Ghosts
+from corral.bridge.intake.events import Users
+from corral.bridge.intake.mentions import Ghosts
 
 SERVER = "corral.test"
 SCOUT = f"@scout:{SERVER}"

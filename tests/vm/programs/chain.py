@@ -20,15 +20,15 @@ from typing import Any, Final
 from pydantic import TypeAdapter
 
 from corral.bridge.domain import State
-from corral.gateway.domain import ENDED
-from corral.local.checker.evidence import Evidence, Happening, Leftovers
-from corral.local.checker.mentions import (
+from corral.demo.checker.evidence import Evidence, Happening, Leftovers
+from corral.demo.checker.mentions import (
     Mention,
     MentionEvidence,
     add_jobs,
     check_mentions,
     collect_replies,
 )
+from corral.gateway.domain import ENDED
 from tests.vm.programs import mentions, place, record
 from tests.vm.programs.judge import EVIDENCE
 

@@ -15,10 +15,10 @@ from dataclasses import asdict, dataclass, replace
 import redis
 from pydantic import TypeAdapter
 
-from corral.local.checker.evidence import Seen, Sent
+from corral.demo.checker.evidence import Seen, Sent
+from corral.demo.workload import Board, Reader, Sender, send_all
 from corral.local.servers import wait
 from corral.local.stack.plan import Mix, Planned, Planner
-from corral.local.stack.workload import Board, Reader, Sender, send_all
 from tests.vm.programs import place, record
 from tests.vm.programs.place import Host
 from tests.vm.programs.rest import left

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pydantic import TypeAdapter
 
-from corral.local.checker.evidence import (
+from corral.demo.checker.evidence import (
     Effect,
     Evidence,
     Happening,
@@ -19,8 +19,8 @@ from corral.local.checker.evidence import (
     Sent,
     TurnRow,
 )
-from corral.local.checker.inbound import reconcile
-from corral.local.checker.ledger import copy_ledger, read_ledger
+from corral.demo.checker.inbound import reconcile
+from corral.demo.checker.ledger import copy_ledger, read_ledger
 from tests.vm.programs import place, record
 from tests.vm.programs.rest import left
 

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
+from corral.demo.checker.evidence import sha
+from corral.demo.checker.mentions import DIGEST_CHARS, collect_replies
 from corral.local.agents.scripted import prompt_for
-from corral.local.checker.evidence import sha
-from corral.local.checker.mentions import DIGEST_CHARS, collect_replies
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import TROUBLE, MatrixError, Person, unless_down
 from tests.vm.programs import place, record, room_judge

@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from corral.local.checker.mentions import Reply, collect_replies
+from corral.demo.checker.mentions import Reply, collect_replies
 from corral.local.servers.matrix_client import replies_to
 
 WELCOME = "Hi, I am "

@@ -11,7 +11,7 @@ from corral.bridge.account.discovery import discover_homeserver
 from corral.bridge.account.session import SQL, Account, add_account
 from corral.bridge.account.sync import AccountSync, KeyReceiver
 from corral.bridge.account.timeline import Event
-from corral.bridge.appservice.events import Invite
+from corral.bridge.intake.events import Invite
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.settings import BridgeSettings
 from corral.core import logs

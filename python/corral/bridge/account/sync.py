@@ -21,11 +21,11 @@ from corral.bridge.account import session
 from corral.bridge.account.problems import SHARED
 from corral.bridge.account.session import SQL, Account, AccountError
 from corral.bridge.account.timeline import Event, TimelineReader, build_filter
-from corral.bridge.appservice.events import Invite
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.errors import BridgeError
 from corral.bridge.incoming import REFUSED
+from corral.bridge.intake.events import Invite
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.api import (
     REQUEST_ERRORS,

@@ -1,1 +1,1 @@
-"""Inbound Matrix traffic: transactions, mentions and invites."""
+"""The appservice: its HTTP server and its registration."""

@@ -32,10 +32,6 @@ from typing import Any, Final, TypeGuard
 
 from aiohttp import web
 
-from corral.bridge.appservice import events, remote_senders
-from corral.bridge.appservice.addressing import Addressing
-from corral.bridge.appservice.events import Invite, Users
-from corral.bridge.appservice.loops import LoopBreaker
 from corral.bridge.incoming import (
     REFUSED,
     UNTRUSTED,
@@ -54,6 +50,10 @@ from corral.bridge.incoming import (
     Replay,
     RoomNotice,
 )
+from corral.bridge.intake import events, remote_senders
+from corral.bridge.intake.addressing import Addressing
+from corral.bridge.intake.events import Invite, Users
+from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.limits import Policy
 from corral.core import logs
 from corral.core.errors import CorralError

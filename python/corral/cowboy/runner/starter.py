@@ -11,8 +11,8 @@ from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.acp.pool import Pool
-from corral.cowboy.runner.acp.provenance import Activity
 from corral.cowboy.runner.acp.run import AcpRun
+from corral.cowboy.runner.acp.workspaces.provenance import Activity
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
 from corral.cowboy.runner.plan import (
     AcpPlan,

@@ -20,7 +20,7 @@ from urllib.parse import quote
 import asyncpg
 
 from corral.bridge.appservice import registration
-from corral.bridge.appservice.prompts import PROMPT_DEFAULT_BYTES
+from corral.bridge.intake.prompts import PROMPT_DEFAULT_BYTES
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
 from corral.core.errors import ConfigError

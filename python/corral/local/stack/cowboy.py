@@ -19,7 +19,8 @@ import redis.asyncio
 
 from corral.core.errors import UnavailableError
 from corral.core.redis.append_only import strip_trailing_zeros
-from corral.local.checker.evidence import Policy, Seen
+from corral.demo.checker.evidence import Policy, Seen
+from corral.demo.workload import Board, Reader, Sender
 from corral.local.servers import wait
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
@@ -38,7 +39,6 @@ from corral.local.stack.topology import (
     load_rendered,
     private_base,
 )
-from corral.local.stack.workload import Board, Reader, Sender
 
 REDIS, DAEMON, RUNNER = "redis", "daemon", "runner"
 AGENT_PROGRAM = "corral-demo-agent"

@@ -4,8 +4,8 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from corral.demo.checker.evidence import Binding, Label, sha, text
 from corral.local.agents.scripted import prompt_for
-from corral.local.checker.evidence import Binding, Label, sha, text
 
 SECRET_WORD = "sesame-5d1f"  # noqa: S105 - planted in every message: no log may contain it
 

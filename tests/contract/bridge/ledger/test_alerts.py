@@ -3,8 +3,8 @@
 import pytest
 from aiohttp import web
 
-from corral.bridge.appservice import room_notices
 from corral.bridge.faults import SQL
+from corral.bridge.intake import room_notices
 from corral.bridge.webhooks import server as webhook_server
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB

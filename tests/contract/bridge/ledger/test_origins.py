@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
-from corral.bridge.appservice import events
-from corral.bridge.appservice.addressing import Addressing
-from corral.bridge.appservice.lookups import Lookups
-from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.budgets import Budget, Budgets, Scope
 from corral.bridge.domain import Limits, Origin
 from corral.bridge.incoming import REFUSED
+from corral.bridge.intake import events
+from corral.bridge.intake.addressing import Addressing
+from corral.bridge.intake.lookups import Lookups
+from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.ledger import late
 from corral.bridge.ledger.conversations import Conversations
 from corral.bridge.limits import AllowList, Policy, Rate

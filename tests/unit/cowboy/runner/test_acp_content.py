@@ -16,7 +16,7 @@ from corral.cowboy.runner.acp import approvals, content
 from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.content import IMAGE_MAX_BYTES, Transcript, prompt_blocks
 from corral.cowboy.runner.acp.errors import describe_cause
-from corral.cowboy.runner.acp.workspace import Workspace
+from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.plan import OutputRules
 from corral.local.testing.acp_scripted import PIXEL_PNG
 from tests.unit.cowboy.runner.world import ROOT, prepare_request

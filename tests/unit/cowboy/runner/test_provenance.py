@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.cowboy.runner.acp.provenance import Activity, Provenance
+from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.directories import Channel
 
 

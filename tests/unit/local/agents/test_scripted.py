@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from corral.demo.checker.ledger import read_effects
 from corral.local.agents import scripted
-from corral.local.checker.ledger import read_effects
 from corral.local.servers.wait import until
 
 pytestmark = pytest.mark.suite("ci")

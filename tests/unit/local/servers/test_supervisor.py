@@ -11,7 +11,7 @@ from typing import IO
 
 import pytest
 
-from corral.local.scenarios.faults import Fault, inject, resume_all
+from corral.demo.scenarios.faults import Fault, inject, resume_all
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.topology import base_environment

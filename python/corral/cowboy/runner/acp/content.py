@@ -24,7 +24,7 @@ from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.acp.approvals import as_list, as_object, close_fence
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.tool_calls import FIRST_TITLE
-from corral.cowboy.runner.acp.workspace import Workspace, local_path, replace_links
+from corral.cowboy.runner.acp.workspaces.workspace import Workspace, local_path, replace_links
 from corral.cowboy.runner.directories import write_attachments
 from corral.cowboy.runner.plan import OutputRules, VoicePlan
 from corral.cowboy.runner.protocol import PrepareRequest

@@ -23,7 +23,6 @@ from corral.cowboy.runner.acp import (
     mcp,
     memory,
     session,
-    workspace,
 )
 from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.approvals import as_object
@@ -40,12 +39,13 @@ from corral.cowboy.runner.acp.errors import LoginRequiredError, NotFoundError
 from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.opening import SessionOpener
 from corral.cowboy.runner.acp.process import AgentProcess
-from corral.cowboy.runner.acp.projects import Order, parse_order
 from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool, split_context
 from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.acp.workspaces import workspace
+from corral.cowboy.runner.acp.workspaces.projects import Order, parse_order
 from corral.cowboy.runner.directories import Channel, remove_tree
 from corral.cowboy.runner.outcome import End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment

@@ -7,12 +7,12 @@ from pathlib import Path
 from corral.core import logs
 from corral.core.clock import mono_s
 from corral.cowboy.runner.acp import approvals, questions
-from corral.cowboy.runner.acp.checkouts import Checkouts
 from corral.cowboy.runner.acp.conversation import Conversation
-from corral.cowboy.runner.acp.projects import Projects, parse_order
-from corral.cowboy.runner.acp.provenance import Activity
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
+from corral.cowboy.runner.acp.workspaces.projects import Projects, parse_order
+from corral.cowboy.runner.acp.workspaces.provenance import Activity
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, PrepareRequest

@@ -4,9 +4,9 @@ import os
 from pathlib import Path
 
 from corral.cowboy.runner.acp.content import Transcript
-from corral.cowboy.runner.acp.projects import Location, Order, Projects
-from corral.cowboy.runner.acp.provenance import Activity, Provenance
-from corral.cowboy.runner.acp.workspace import Workspace
+from corral.cowboy.runner.acp.workspaces.projects import Location, Order, Projects
+from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
+from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest

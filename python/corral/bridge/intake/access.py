@@ -1,0 +1,15 @@
+"""Stage 2 of intake, authorise: decide whether a message may reach an agent. No I/O."""
+
+from corral.bridge.domain import Reason
+from corral.bridge.incoming import REFUSED
+from corral.bridge.intake.facts import Facts
+from corral.bridge.limits import Policy, RoomRules
+
+
+def find_refusal(facts: Facts, ghost: str, policy: Policy, rules: RoomRules) -> Reason | None:
+    """Check the sender, room, age and device. Rate limits apply later, to requests."""
+    if reason := policy.access_refusal(facts.message.sender, facts.message.room_id, ghost):
+        return reason
+    if 0 < rules.message_age_max_s < facts.age_s:
+        return Reason.MESSAGE_TOO_OLD
+    return Reason(facts.event[REFUSED]) if facts.event.get(REFUSED) else None

@@ -1,0 +1,175 @@
+"""Complete a transaction's classification with the ledger and the rooms' state.
+
+`events.classify` sees one event at a time and finds explicit mentions. Here each event goes to the
+module for its type. Messages, and reactions that stand for one, go through `pipeline`.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Any, Final
+
+from corral.bridge import keywords
+from corral.bridge.domain import Reason
+from corral.bridge.incoming import (
+    REFUSED,
+    Cancel,
+    Classified,
+    Continuation,
+    Ignored,
+    Mention,
+    NoticeKind,
+    Refusal,
+    RoomNotice,
+)
+from corral.bridge.intake import edits, events, pipeline, recipients
+from corral.bridge.intake.events import CANCEL_WORD, Users
+from corral.bridge.intake.facts import Batch, age_s
+from corral.bridge.intake.lookups import Lookups
+from corral.bridge.intake.recipients import Via
+from corral.bridge.intake.room_changes import RoomChanges
+from corral.bridge.ledger.conversations import Conversations
+from corral.bridge.limits import Policy, RoomRules
+from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id
+from corral.bridge.matrix.messages import is_question
+
+UNDECRYPTABLE: Final = "corral.undecryptable"  # set on an event whose key never arrived
+DELIVERY_WINDOW_MAX_S: Final = 86_400.0
+CLOCK_MARGIN_S: Final = 3_600.0
+
+
+@dataclass(frozen=True)
+class Addressing:
+    """The long-lived dependencies of addressing."""
+
+    users: Users
+    policy: Policy
+    rules: RoomRules
+    store: Conversations
+    lookups: Lookups
+
+    async def resolve(
+        self, classified: Sequence[Classified], received: Sequence[Any], now_s: float
+    ) -> tuple[Classified, ...]:
+        """Complete `classified` and apply the policy. Positions are indexes into `received`."""
+        for event in received:
+            if isinstance(event, dict) and "state_key" in event:
+                self.lookups.directory.observe(event)
+        lookups = self.lookups.for_transaction()
+        ghosts = self.users.ghosts
+        batch = Batch(ghosts, self.policy, self.rules, self.store, lookups, received, now_s)
+        for item in classified:
+            batch.results += await _resolve_item(batch, item)
+        return tuple(batch.results)
+
+    async def select_undelivered(self, found: Sequence[Any]) -> list[Any]:
+        """Keep only the events that no transaction contained: the others are already handled."""
+        # `age` stopped counting when the event was fetched, so the timestamp is used instead.
+        usable = [
+            {**event, "age": None, "unsigned": as_dict(event, "unsigned") | {"age": None}}
+            for event in found
+            if as_id(event.get("event_id"))
+        ]
+        oldest_s = max((age_s(event, local=False) for event in usable), default=0.0)
+        within = timedelta(seconds=min(oldest_s, DELIVERY_WINDOW_MAX_S) + CLOCK_MARGIN_S)
+        missing = await self.store.undelivered([event["event_id"] for event in usable], within)
+        return [event for event in usable if event["event_id"] in missing]
+
+
+async def _resolve_item(batch: Batch, item: Classified) -> Sequence[Classified]:
+    if isinstance(item, Mention):
+        event = batch.received[item.position]
+        message = events.parse_message(event, item.position)
+        facts = await batch.gather_facts(event, message, item.text, item.ghost)
+        return await pipeline.resolve_message(batch, facts)
+    if isinstance(item, Continuation | Ignored):
+        reason = item.reason if isinstance(item, Ignored) else "no_mention"
+        results = await _reconsider_event(batch, item.position, reason)
+        return results or [Ignored(item.event_id, reason, item.position)]
+    if isinstance(item, Cancel):
+        return [await _add_cancel_notice(batch, item)]
+    return [item]
+
+
+async def _reconsider_event(batch: Batch, position: int, reason: str) -> Sequence[Classified]:
+    event = batch.received[position]
+    if reason in {"no_mention", "not_text"}:
+        return await _resolve_unmentioned(batch, event, position)
+    if reason == "other_type" and (message := events.as_message(event)):
+        return await _resolve_unmentioned(batch, message, position)
+    if reason == "reaction":
+        return await _resolve_reaction(batch, event, position)
+    if reason == "edit" and not event.get(REFUSED):
+        return await edits.resolve_edit(batch, event, position)
+    if reason == "encrypted" and event.get(UNDECRYPTABLE) and batch.rules.encryption:
+        return await _refuse_unreadable(batch, event, position)
+    if reason == "encrypted" or (reason != "malformed" and "state_key" in event):
+        changes = RoomChanges(batch.ghosts, batch.policy, batch.rules, batch.lookups)
+        return await changes.notices(event, position)
+    return []
+
+
+async def _resolve_unmentioned(
+    batch: Batch, event: dict[str, Any], position: int
+) -> list[Classified]:
+    message = events.parse_message(event, position)
+    facts = await batch.gather_facts(event, message, message.body.strip())
+    return await pipeline.resolve_message(batch, facts)
+
+
+async def _refuse_unreadable(
+    batch: Batch, event: dict[str, Any], position: int
+) -> list[Classified]:
+    """A withheld key hides all of a sender's chatter, so it needs a sign that we are meant."""
+    relation = as_dict(event, "content", "m.relates_to")
+    blank = event | {"content": {"body": "", "m.relates_to": relation}}
+    message = events.parse_message(blank, position)
+    if event[UNDECRYPTABLE] != Reason.KEY_WITHHELD:
+        ghosts = (await batch.get_room(message.room_id)).ghosts[:1]
+        reason = event.get(REFUSED) or Reason.UNDECRYPTABLE
+        return [Refusal(message.to(ghost, ""), reason) for ghost in ghosts]
+    facts = await batch.gather_facts(blank, message, "")
+    return [
+        Refusal(message.to(recipient.ghost, ""), Reason.KEY_WITHHELD)
+        for recipient in recipients.find_recipients(facts, batch.ghosts, batch.rules)
+        if recipient.via is not Via.QUESTION
+    ]
+
+
+async def _resolve_reaction(batch: Batch, event: dict[str, Any], position: int) -> list[Classified]:
+    """A thumb on a question is its asker's yes or no. Anybody else's is only a reaction."""
+    relation, room_id = as_dict(event, "content", "m.relates_to"), event["room_id"]
+    answer, target = keywords.reaction_answer(relation.get("key")), relation["event_id"]
+    if answer is None:
+        return []
+    readers = [
+        link.ghost
+        for link in await batch.get_links(room_id)
+        if link.asker == event["sender"]
+        and (link.unrecorded or (link.own and link.event_id == target))
+    ]
+    question = await batch.lookups.event(readers[0], room_id, target) if readers else {}
+    ghost = batch.ghosts.by_user.get(question.get("sender", ""))
+    if ghost is None or not is_question(question):
+        return []
+    relation = {"m.in_reply_to": {"event_id": target}}
+    reply = event | {"content": {"msgtype": "m.text", "body": answer, "m.relates_to": relation}}
+    message = events.parse_message(reply, position)
+    if question.get(DECRYPTED) or (await batch.get_room(room_id)).encrypted:
+        notice = RoomNotice.in_reply(NoticeKind.REACTION_UNENCRYPTED, message.to(ghost, answer))
+        return [replace(notice, reply_to=target)]
+    facts = await batch.gather_facts(reply, message, answer, ghost)
+    return await pipeline.resolve_message(batch, facts)
+
+
+async def _add_cancel_notice(batch: Batch, cancel: Cancel) -> Cancel:
+    """Prepare the reply to a `!cancel` that has no effect. A reaction gets no reply."""
+    event = batch.received[cancel.position]
+    if event["type"] != "m.room.message":
+        return cancel
+    ghosts = [link.ghost for link in await batch.list_open_requests(cancel.room_id, cancel.sender)]
+    ghosts = ghosts or await batch.list_usable_agents(cancel.room_id, cancel.sender)
+    if not ghosts:
+        return cancel
+    command = events.parse_message(event, cancel.position).to(ghosts[0], CANCEL_WORD)
+    return replace(cancel, otherwise=RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, command))

@@ -1,0 +1,102 @@
+"""Stage 3 of intake, interpret: decide what a message asks of its agent. No I/O.
+
+An edit is interpreted as its new text would be; `edits` then relates that to the original.
+"""
+
+from dataclasses import dataclass
+
+from corral.bridge import approvals, commands, keywords
+from corral.bridge.commands import RoomCommand
+from corral.bridge.intake import quotes
+from corral.bridge.intake.facts import Facts
+from corral.bridge.intake.recipients import Recipient, Via
+from corral.bridge.ledger.conversations import Link
+
+
+@dataclass(slots=True)
+class Command:
+    """A command that the bridge runs."""
+
+    text: str
+    command: RoomCommand
+
+
+@dataclass(slots=True)
+class Stop:
+    """Cancel the open request `target`."""
+
+    target: Link
+
+
+@dataclass(slots=True)
+class Answer:
+    """A yes, a no or a choice. The ledger decides which question it answers, if any."""
+
+    text: str
+
+
+@dataclass(slots=True)
+class Request:
+    """Text for the agent."""
+
+    text: str
+    may_answer: bool = True  # it may be the answer to a question that takes free text
+    starts_conversation: bool = False  # it follows `!new`
+    is_bare: bool = False  # a command that the agent runs, and must get alone
+    interrupts: str | None = None  # the request that it cancels first
+
+
+Intent = Command | Stop | Answer | Request
+
+
+def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
+    if recipient.via is Via.FILE:
+        return Request(facts.text, may_answer=False)
+    is_new, text = keywords.split_new(facts.text)
+    if not is_new and _names_option(facts, recipient, text):
+        return Answer(text)
+    target = _choose_request(facts, recipient)
+    if target and _is_stop(facts, text, target):
+        return Stop(target)
+    is_addressed = recipient.via is not Via.QUESTION
+    if (
+        target
+        and target.ghost == recipient.ghost
+        and is_addressed
+        and keywords.is_interruption(text)
+    ):
+        return Request(
+            text, may_answer=False, starts_conversation=is_new, interrupts=target.request
+        )
+    command = commands.find_command(text)
+    if command and not command.for_agent:
+        return Command(text, command)
+    if is_new or command:
+        return Request(text, may_answer=False, starts_conversation=is_new, is_bare=bool(command))
+    return Answer(text) if keywords.is_decision(text) else Request(text)
+
+
+def _names_option(facts: Facts, recipient: Recipient, text: str) -> bool:
+    """An option that is called "Stop" is chosen like any other."""
+    if recipient.via is Via.STOP_WORD or keywords.is_cancel_command(text):
+        return False
+    asking = [link for link in facts.open_requests if link.asking and link.ghost == recipient.ghost]
+    return any(approvals.names_choice(text, link.choices) for link in asking)
+
+
+def _choose_request(facts: Facts, recipient: Recipient) -> Link | None:
+    """Return the sender's open request that the message refers to, or else their oldest."""
+    anchors = {facts.message.reply_to, facts.message.thread_root} - {None}
+
+    def rank(link: Link) -> tuple[bool, ...]:
+        is_anchor, is_in_thread = link.request in anchors, link.event_id in anchors
+        return is_anchor, is_in_thread, link.ghost == recipient.ghost, link.asking
+
+    return max(facts.open_requests, key=rank, default=None)
+
+
+def _is_stop(facts: Facts, text: str, target: Link) -> bool:
+    if keywords.is_cancel_command(text):
+        return True
+    has_file = quotes.extract_attachments(facts.message.content)
+    return keywords.is_stop(text, asking=target.asking) and not has_file

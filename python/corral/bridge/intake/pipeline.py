@@ -1,0 +1,146 @@
+"""Take one message through the four stages of intake.
+
+| stage | module | decides |
+| --- | --- | --- |
+| address | `recipients` | which agents it is meant for |
+| authorise | `access` | whether its sender, device and room may use them |
+| interpret | `intents` | whether it is a command, a stop, an answer or a request |
+| compose | `prompts` | what the agent gets: quotes, files and history |
+
+`facts` reads the room first, so the first three stages need no I/O.
+"""
+
+from dataclasses import replace
+
+from corral.bridge import commands
+from corral.bridge.domain import Reason
+from corral.bridge.incoming import (
+    Cancel,
+    Classified,
+    Ignored,
+    Mention,
+    NoticeKind,
+    Refusal,
+    RoomNotice,
+)
+from corral.bridge.intake import access, intents, prompts, recipients, retries
+from corral.bridge.intake.facts import Batch, Facts
+from corral.bridge.intake.intents import Answer, Command, Request, Stop
+from corral.bridge.intake.recipients import Recipient, Via
+from corral.bridge.schedules.commands import is_creation
+
+
+async def resolve_message(batch: Batch, facts: Facts) -> list[Classified]:
+    """Return what the ledger must store for the message. Empty if it is meant for no agent."""
+    results = []
+    for recipient in recipients.find_recipients(facts, batch.ghosts, batch.rules):
+        results += await _resolve_for(batch, facts, recipient)
+    return results
+
+
+async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list[Classified]:
+    refusal = access.find_refusal(facts, recipient.ghost, batch.policy, batch.rules)
+    if refusal is Reason.AGENT_UNKNOWN:
+        message = facts.message.to(recipient.ghost, "")
+        return [RoomNotice.in_reply(NoticeKind.AGENT_REMOVED, message)]
+    intent = intents.interpret_message(facts, recipient)
+    if isinstance(intent, Stop) and refusal is not Reason.MESSAGE_TOO_OLD:
+        return [_make_cancel(facts, recipient, intent)]  # stopping one's own work needs no access
+    if recipient.via is Via.STOP_WORD:
+        return []
+    if refusal or isinstance(intent, Stop):
+        return [_refuse(batch, facts.message.to(recipient.ghost, facts.text), refusal)]
+    if isinstance(intent, Command) and intent.command is commands.RETRY:
+        return [await _resolve_retry(batch, facts, recipient, intent)]
+    request = await _compose_within_limits(batch, facts, recipient, intent)
+    if not isinstance(request, Mention):
+        return [request]
+    if isinstance(intent, Command):
+        return [await _resolve_command(batch, facts, request, intent)]
+    if isinstance(intent, Request) and intent.starts_conversation:
+        return [RoomNotice.in_reply(NoticeKind.NEW, request), request]
+    return [request]
+
+
+def _refuse(batch: Batch, request: Mention, reason: Reason | None) -> Classified:
+    """The policy limits the notices that a refused sender gets."""
+    request.may_answer = False
+    if reason is Reason.MESSAGE_TOO_OLD:
+        return Refusal(request, reason)
+    verdict = batch.policy.judge_mention(request, batch.now_s)
+    return Refusal(request, reason) if reason and verdict is request else verdict
+
+
+def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
+    message = facts.message
+    return Cancel(
+        message.event_id,
+        message.room_id,
+        message.sender,
+        stop.target.request or "",
+        message.position,
+        otherwise=RoomNotice.in_reply(
+            NoticeKind.NOTHING_TO_CANCEL, message.to(recipient.ghost, "")
+        ),
+        ghost=recipient.ghost,
+        whole_turn=stop.target.request != message.reply_to,
+    )
+
+
+async def _compose_within_limits(
+    batch: Batch, facts: Facts, recipient: Recipient, intent: Command | Answer | Request
+) -> Classified:
+    """Return the request, unless it is over a limit. Only then is the room's history read."""
+    prompt = await prompts.compose_prompt(batch, facts, recipient, intent)
+    if prompt is None:
+        return Ignored(facts.message.event_id, "no_mention", facts.message.position)
+    request = prompt.request
+    verdict = batch.policy.judge_mention(request, batch.now_s)
+    if request.attachments and (reason := batch.rules.refusal(request.attachments)):
+        return Refusal(request, reason)
+    if verdict is request:
+        await prompts.add_conversation(batch, prompt, intent)
+    return verdict
+
+
+async def _resolve_command(
+    batch: Batch, facts: Facts, request: Mention, intent: Command
+) -> Classified:
+    if facts.room.known and request.ghost not in facts.room.ghosts:
+        return request  # the worker reports that the agent is not a member
+    if intent.command is commands.CANCEL:
+        return RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, request)
+    if intent.command is commands.SCHEDULE:
+        if is_creation(request.text):
+            request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)
+        return replace(RoomNotice.in_reply(NoticeKind.SCHEDULE, request), command=request)
+    return RoomNotice.in_reply(intent.command.kind, request)
+
+
+async def _resolve_retry(
+    batch: Batch, facts: Facts, recipient: Recipient, intent: Command
+) -> Classified:
+    command = prompts.build_request(facts, recipient, intent, batch.rules)
+    verdict = batch.policy.judge_mention(command, batch.now_s)
+    if verdict is not command:
+        return verdict
+    is_named = command.text != facts.event["content"].get("body", "").strip()
+    job = await batch.store.retry_target(command, command.ghost if is_named else None)
+    parts = []
+    for original in await retries.read_messages(batch, facts, job) if job else ():
+        part = await _compose_again(batch, original, job["ghost"])
+        if not isinstance(part, Mention):
+            reason = part.reason if isinstance(part, Refusal) else Reason.NOTHING_TO_RETRY
+            return Refusal(command, reason)
+        parts.append(part)
+    if not parts:
+        return Refusal(command, Reason.NOTHING_TO_RETRY)
+    return retries.join_requests(command, parts, job["job_id"])
+
+
+async def _compose_again(batch: Batch, original: Facts, ghost: str) -> Classified:
+    if refusal := access.find_refusal(original, ghost, batch.policy, batch.rules):
+        return _refuse(batch, original.message.to(ghost, ""), refusal)
+    is_bare = commands.find_command(original.text) is not None
+    intent = Request(original.text, may_answer=False, is_bare=is_bare)
+    return await _compose_within_limits(batch, original, Recipient(ghost, Via.MENTION), intent)

@@ -1,0 +1,175 @@
+"""Stage 4 of intake, compose: build the request with its quote, files, context and history."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from corral.bridge.context_keys import ContextKey
+from corral.bridge.incoming import UNTRUSTED, Mention
+from corral.bridge.intake import answers, history, mentions, quotes, visibility
+from corral.bridge.intake.facts import Batch, Facts
+from corral.bridge.intake.intents import Answer, Command, Request
+from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.intake.recipients import Recipient, Via
+from corral.bridge.intake.visibility import Reader
+from corral.bridge.ledger.conversations import Link
+from corral.bridge.limits import PROMPT_SAFE_BYTES, Policy, RoomRules
+from corral.bridge.matrix.fields import as_dict, as_id
+from corral.bridge.matrix.messages import OUR_ID, SEPARATE, is_question
+
+PROMPT_DEFAULT_BYTES: Final = 128 * 1024
+
+
+class PromptBuilder:
+    """Fills in the reader's request. All text and files pass the reader's checks."""
+
+    def __init__(self, reader: Reader, ghosts: Ghosts, rules: RoomRules) -> None:
+        self._reader, self._request = reader, reader.request
+        self._ghosts, self._rules = ghosts, rules
+
+    @property
+    def request(self) -> Mention:
+        return self._request
+
+    async def add_quote(self, target: str, content: dict[str, Any]) -> bool:
+        """Return False if the mention was only copied from the quoted message by the client."""
+        request, quoted = self._request, await self._reader.fetch(target)
+        author = as_id(quoted.get("sender")) or ""
+        by_ghost = author in self._ghosts.by_user
+        if by_ghost:
+            relation = as_dict(quoted, "content", "m.relates_to")
+            request.quoted_thread = as_id(relation.get("event_id"))
+            request.quotes_question = is_question(quoted)
+            if request.quotes_question:
+                request.quoted_id = as_id(quoted["content"].get(OUR_ID))
+        elif author != request.sender and mentions.is_inherited(content, quoted, self._ghosts):
+            return False
+        current = await self._reader.read(quoted)
+        files = quotes.extract_attachments(current)
+        if not (by_ghost and self._rules.refusal(files)):
+            request.attachments += files
+        # An agent has its own answer already, so that quote can be short enough for any agent.
+        own = self._ghosts.by_user.get(author) == request.ghost
+        free_bytes = self._free_bytes(PROMPT_SAFE_BYTES if own else PROMPT_DEFAULT_BYTES)
+        request.quote = quotes.format_quote(author, current, free_bytes)
+        return True
+
+    async def add_thread_root(self, root_id: str, links: Sequence[Link]) -> None:
+        """Show an agent the message that a thread is about, when it is first asked there."""
+        request = self._request
+        if any((link.event_id, link.ghost) == (root_id, request.ghost) for link in links):
+            return
+        root = await self._reader.fetch(root_id)
+        author = as_id(root.get("sender")) or ""
+        if self._ghosts.by_user.get(author) == request.ghost:
+            return
+        current = await self._reader.read(root)
+        request.quote = quotes.format_quote(author, current, self._free_bytes())
+        files = request.attachments + quotes.extract_attachments(current)
+        if not self._rules.refusal(files):
+            request.attachments = files
+
+    async def add_history(self, policy: Policy) -> None:
+        request = self._request
+        if messages_max := self._rules.history_messages.get(request.ghost):
+            request.history = await history.format_history(
+                self._reader,
+                messages_max,
+                self._free_bytes(),
+                lambda user: (
+                    user in self._ghosts.by_user or not policy.unwelcome(user, request.room_id)
+                ),
+            )
+
+    async def choose_context(self, links: Sequence[Link]) -> str:
+        """A thread or reply continues the context of its anchor, if the asker may read that."""
+        request = self._request
+        anchor = request.thread_root or request.reply_to
+        key = ContextKey(request.room_id, request.thread_root or request.event_id)
+        linked = [link for link in links if (link.event_id, link.ghost) == (anchor, request.ghost)]
+        keys = {link.asker: link.context_key for link in reversed(linked) if link.context_key}
+        if request.sender in keys or anchor is None or not keys:
+            return keys.get(request.sender, str(key))
+        if await self._reader.may_read(await self._reader.fetch(anchor)):
+            return next(link.context_key for link in linked if link.context_key)
+        return str(key._replace(user=request.sender))
+
+    def _free_bytes(self, default: int = PROMPT_DEFAULT_BYTES) -> int:
+        limit = self._rules.prompt_max_bytes.get(self._request.ghost, default)
+        return limit - len(f"{self._request.prompt}\n\n".encode())
+
+
+def build_request(
+    facts: Facts, recipient: Recipient, intent: Command | Answer | Request, rules: RoomRules
+) -> Mention:
+    """Build the request from its own message."""
+    message = facts.message
+    request = message.to(recipient.ghost, intent.text)
+    request.age_s, request.attachments = facts.age_s, quotes.extract_attachments(message.content)
+    request.context_key, request.ambiguous = recipient.context_key, recipient.ambiguous
+    if message.thread_root or message.reply_to:
+        relation = as_dict(message.content, "m.relates_to", "m.in_reply_to")
+        request.follows = as_id(relation.get("event_id"))
+    is_chat = recipient.via in (Via.DIRECT_CHAT, Via.QUESTION)
+    request.direct = is_chat and message.thread_root is None
+    request.plain = request.direct and rules.plain_direct_chats
+    if isinstance(intent, Command):
+        request.may_answer = False
+    elif isinstance(intent, Request):
+        request.may_answer, request.interrupts = intent.may_answer, intent.interrupts
+    request.untrusted = facts.event.get(UNTRUSTED)
+    request.needs_mention = facts.is_contested
+    request.addressed = recipient.via is not Via.QUESTION or not request.may_answer
+    return request
+
+
+async def compose_prompt(
+    batch: Batch, facts: Facts, recipient: Recipient, intent: Command | Answer | Request
+) -> PromptBuilder | None:
+    """Build the request with what it refers to. None: the sender did not mean to mention anyone."""
+    request, content = build_request(facts, recipient, intent, batch.rules), facts.event["content"]
+    reader = Reader(batch.lookups, request, visibility.sent_ms(facts.event), facts.local)
+    prompt, own_files = PromptBuilder(reader, batch.ghosts, batch.rules), request.attachments
+    if request.reply_to and not await prompt.add_quote(request.reply_to, content):
+        return None
+    if _is_bare(intent):
+        request.quote, request.attachments = "", own_files
+        return prompt
+    request.mergeable = batch.rules.merge_messages and not content.get(SEPARATE)
+    if request.thread_root and not request.reply_to and not isinstance(intent, Command):
+        await prompt.add_thread_root(request.thread_root, await batch.get_links(request.room_id))
+    if request.may_answer and (isinstance(intent, Answer) or answers.names_quoted_option(request)):
+        links = await batch.get_links(request.room_id)
+        request.answer_only = await answers.is_answer_only(reader, batch.store, links)
+    return prompt
+
+
+async def add_conversation(
+    batch: Batch, prompt: PromptBuilder, intent: Command | Answer | Request
+) -> None:
+    """Choose the request's context, and add the room's recent messages."""
+    request = prompt.request
+    if request.ghost in batch.rules.per_thread and request.context_key is None:
+        is_related = request.thread_root or request.reply_to
+        links = await batch.get_links(request.room_id) if is_related else []
+        request.context_key = await prompt.choose_context(links)
+    if isinstance(intent, Command) or _is_bare(intent):
+        return
+    if batch.rules.history_messages.get(request.ghost) and not await _will_merge(batch, request):
+        await prompt.add_history(batch.policy)
+
+
+def _is_bare(intent: Command | Answer | Request) -> bool:
+    return isinstance(intent, Request) and intent.is_bare
+
+
+async def _will_merge(batch: Batch, request: Mention) -> bool:
+    """Whether the request follows a waiting one of its sender, which has the history."""
+    links = await batch.get_links(request.room_id) if request.mergeable else []
+    queued = [link for link in links if link.request and link.ghost == request.ghost]
+    return any(
+        link.waiting_s is not None
+        and link.request != request.event_id
+        and link.event_id == (request.thread_root or link.request)
+        and (link.asker, link.context_key) == (request.sender, request.context_key)
+        for link in queued[-1:]
+    )

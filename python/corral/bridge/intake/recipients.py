@@ -1,0 +1,136 @@
+"""Stage 1 of intake, address: decide which agents a message is meant for. No I/O.
+
+The first row that applies wins:
+
+| message | goes to |
+| --- | --- |
+| mentions agents, or is edited to | those agents |
+| replies to a ghost's message, and does not start with another person's name | that agent |
+| is in a thread where its sender asked an agent, and is not meant for another person | that agent |
+| is in a room of one person and one ghost | that agent |
+| is in a bridged room, where an agent waits for its sender's answer | that agent |
+| is a command | the room's agents |
+| is a stop word, or a file after a waiting request | the agent of its sender's open request |
+
+docs/how-to/talk-to-an-agent.md describes the same rules for users.
+"""
+
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from corral.bridge import commands, keywords
+from corral.bridge.intake import mentions, quotes
+from corral.bridge.intake.facts import Facts, find_direct_partner
+from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.limits import RoomRules
+
+FILE_FOLLOWS_S: Final = 300.0
+
+
+class Via(Enum):
+    """The row of the table that applied."""
+
+    MENTION = auto()
+    REPLY = auto()
+    THREAD = auto()
+    DIRECT_CHAT = auto()
+    QUESTION = auto()
+    COMMAND = auto()
+    STOP_WORD = auto()
+    FILE = auto()
+
+
+class Recipient(NamedTuple):
+    ghost: str
+    via: Via
+    ambiguous: bool = False  # a command that names none of the room's several agents
+    context_key: str | None = None  # of the request that a file follows
+
+
+def find_recipients(facts: Facts, ghosts: Ghosts, rules: RoomRules) -> list[Recipient]:
+    partner = find_direct_partner(facts.room, facts.event)
+    if facts.mentioned is not None:
+        # In a direct chat, another agent's name inside a sentence is only the topic.
+        if partner and partner != facts.mentioned and facts.names_agent_in_sentence:
+            return [Recipient(partner, Via.DIRECT_CHAT)]
+        return [Recipient(facts.mentioned, Via.MENTION)]
+    if not mentions.opens_with_person(facts.message.content, facts.message.body):
+        if ghost := _find_replied_agent(facts, ghosts):
+            return [Recipient(ghost, Via.REPLY)]
+        if ghost := _find_thread_agent(facts, ghosts):
+            return [Recipient(ghost, Via.THREAD)]
+    if partner:
+        return [Recipient(partner, Via.DIRECT_CHAT)]
+    return (
+        _find_asking_agent(facts)
+        or _find_command_agents(facts)
+        or _find_requested_agent(facts, rules)
+    )
+
+
+def _find_replied_agent(facts: Facts, ghosts: Ghosts) -> str | None:
+    message = facts.message
+    if message.reply_to is None:
+        return None
+    for link in facts.links:
+        if link.own and link.event_id == message.reply_to:
+            return link.ghost
+    author = mentions.fallback_author(message.content["body"]) or facts.replied_author
+    return ghosts.by_user.get(author)
+
+
+def _find_thread_agent(facts: Facts, ghosts: Ghosts) -> str | None:
+    message = facts.message
+    if message.thread_root is None:
+        return None
+    links = [link for link in facts.links if link.asker == message.sender]
+    asked = [link.ghost for link in links if link.event_id == message.thread_root]
+    ghost = asked[-1] if asked else ghosts.by_user.get(facts.root_author)
+    is_asking = any(link.asking and link.ghost == ghost for link in links)
+    if set(mentions.linked_users(message.content)) - {message.sender} and not is_asking:
+        return None
+    if facts.replied_author not in ("", message.sender, *ghosts.by_user):
+        return None
+    return ghost
+
+
+def _find_asking_agent(facts: Facts) -> list[Recipient]:
+    """A bridged network may have no replies, so the asker's next message is the answer."""
+    asking = [link for link in facts.open_requests if link.asking]
+    if not facts.room.bridged or not asking:
+        return []
+    coded = [link for link in asking if keywords.remove_code(facts.text, link.answer_code)]
+    return [Recipient((coded or asking)[0].ghost, Via.QUESTION)]
+
+
+def _find_command_agents(facts: Facts) -> list[Recipient]:
+    command, usable = commands.find_command(facts.text), facts.usable
+    if command is None:
+        return []
+    if command.for_agent:
+        is_certain = len(usable) == 1 and command.name.startswith("!")
+        return [Recipient(usable[0], Via.COMMAND)] if is_certain else []
+    chosen = usable if command is commands.NEW else usable[:1]
+    ambiguous = len(usable) > len(chosen)
+    # Someone who may use no agent gets the refusal of the first.
+    return [Recipient(ghost, Via.COMMAND, ambiguous) for ghost in chosen or facts.room.ghosts[:1]]
+
+
+def _find_requested_agent(facts: Facts, rules: RoomRules) -> list[Recipient]:
+    """A stop word, or a file without a mention, belongs to a request that its sender has made."""
+    message, requests = facts.message, facts.open_requests
+    if message.reply_to or message.thread_root or not requests:
+        return []
+    if keywords.is_stop(facts.text):
+        return [Recipient(requests[0].ghost, Via.STOP_WORD)]
+    if not rules.merge_messages or not quotes.extract_attachments(message.content):
+        return []
+    recent = [
+        link
+        for link in requests
+        if link.waiting_s is not None and link.waiting_s < FILE_FOLLOWS_S
+        if link.event_id == link.request  # not in a thread
+    ]
+    if not recent or mentions.linked_users(message.content):
+        return []
+    return [Recipient(recent[-1].ghost, Via.FILE, context_key=recent[-1].context_key)]

@@ -1,0 +1,159 @@
+"""Decide where a conversation works, and run `!project`. Senders choose a name, never a path.
+
+The choice is stored for the channel, and for its chat's place, where the channel after `!new`
+finds it. Agents store a session under its directory, so another project is another session.
+"""
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from corral.core.crashpoints import crashpoint
+from corral.cowboy.config import DEFAULT_PROJECT
+from corral.cowboy.runner.acp import crashpoints, session
+from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
+from corral.cowboy.runner.acp.errors import AgentError
+from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
+from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.plan import AcpPlan
+from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
+
+RECORD = "project"
+_COMMAND = re.compile(rb"\s*!projects?(?:\s+(\S+))?(?:\s+|\Z)", re.IGNORECASE)
+
+
+class Order(NamedTuple):
+    """A parsed prompt. `project` is None without `!project`, and empty if that names none."""
+
+    clears: bool
+    project: str | None
+    text: bytes
+
+
+class Location(NamedTuple):
+    """`project` is empty outside any project. `branch` is set for a checkout."""
+
+    project: str
+    directory: Path
+    branch: str = ""
+
+
+def parse_order(prompt: bytes) -> Order:
+    clears, text = session.split_clear(prompt)
+    match = _COMMAND.match(text)
+    if match is None:
+        return Order(clears, None, text)
+    clears_after, text = session.split_clear(text[match.end() :])
+    name = (match[1] or b"").decode(errors="replace").rstrip(":,")
+    return Order(clears or clears_after, name, text)
+
+
+class Projects:
+    """The projects of one source. Methods raise `AgentError` and `OSError`, except `locate`."""
+
+    def __init__(self, plan: AcpPlan, checkouts: Checkouts) -> None:
+        self._plan, self._checkouts = plan, checkouts
+
+    def find_name(self, answer: str | None) -> str | None:
+        """Return the project that a sender has named, or `DEFAULT_PROJECT`."""
+        if answer and answer.lower() == DEFAULT_PROJECT:
+            return DEFAULT_PROJECT
+        choice = find_choice(self._list_choices(), answer or "")
+        return choice.value if choice else None
+
+    def locate(self, channel: Channel, request: PrepareRequest) -> Location:
+        """Return where this request runs."""
+        order = parse_order(request.prompt)
+        name = self.find_name(order.project) or self._read_current(channel, request, order.clears)
+        if name == DEFAULT_PROJECT:
+            name = self._plan.default_project or ""
+        project = self._plan.projects.get(name)
+        if project is None:  # `prepare` refuses a project that is gone
+            directory = None if name else self._plan.working_directory
+            return Location(name, Path(directory or channel.directory))
+        if project["checkout"] == "shared":
+            return Location(name, Path(project["path"]))
+        ident = channel.directory.name
+        checkout = self._checkouts.directory / f"{name}-{ident}"
+        return Location(name, checkout, f"corral/{ident[:8]}")
+
+    async def prepare(self, channel: Channel, location: Location) -> str:
+        """Make sure that the directory exists. Return a note if the session's checkout was gone."""
+        if not location.project:
+            return ""
+        project = self._plan.projects.get(location.project)
+        is_missing = not (location.branch or location.directory.is_dir())
+        if project is None or is_missing:
+            detail = f"the project {location.project} is not available; choose one with !project"
+            raise AgentError(RunOutcome.START_FAILED, detail)
+        if not location.branch:
+            return ""
+        is_new = await self._checkouts.provide(location.directory, project["path"], location.branch)
+        if is_new and channel.session_id() and _read_name(channel) == location.project:
+            return "The earlier checkout was removed. This is a new clone of the project."
+        return ""
+
+    def record(self, channel: Channel, location: Location) -> bool:
+        """Tie the channel to the location. Return whether that has ended a session elsewhere."""
+        if _read_name(channel) == location.project:
+            return False
+        had_session = channel.session_id() is not None
+        channel.create()
+        channel.clear_session()  # first: a session must never be loaded in another directory
+        channel.write_record(RECORD, {"name": location.project}, flush=True)
+        return had_session
+
+    def record_choice(self, channel: Channel, request: PrepareRequest, name: str) -> None:
+        """Store a sender's choice for the chat's later conversations."""
+        if (place := channel.find_place(request.chat)) is not channel:
+            channel.create()  # and its parent
+            place.write_record(RECORD, {"name": name}, flush=True)
+        crashpoint(crashpoints.PROJECT_CHOSEN)
+
+    def describe_location(self, location: Location) -> str:
+        if not location.project:
+            return "This conversation is in no project."
+        where = f"This conversation works on **{escape(location.project)}**"
+        if location.branch:
+            return f"{where}, in its own clone, on the branch `{location.branch}`."
+        if location.project not in self._plan.projects:
+            return f"{where}, which is no longer available."
+        return f"{where}, in a directory that other conversations share."
+
+    def format_list(self, location: Location, order: Order) -> str:
+        """Return the reply to a `!project` that names none of the projects."""
+        paragraphs = []
+        if order.project:
+            paragraphs.append("There is no such project, so nothing was done.")
+        if location.project or self._plan.projects:
+            paragraphs.append(self.describe_location(location))
+        if self._plan.projects:
+            paragraphs.append(format_choices(self._list_choices()))
+            paragraphs.append(
+                "Choose one with `!project NAME`. Any further text is its first message."
+            )
+        else:
+            paragraphs.append("The operator has named no projects for this agent.")
+        if location.project and not self._plan.default_project:
+            paragraphs.append(f"`!project {DEFAULT_PROJECT}` leaves the project.")
+        return "\n\n".join(paragraphs)
+
+    def _read_current(self, channel: Channel, request: PrepareRequest, clears: bool) -> str:
+        if name := _read_name(channel):
+            return name
+        if channel.has_record("session") and not clears:  # it began outside any project
+            return ""
+        return _read_name(channel.find_place(request.chat)) or DEFAULT_PROJECT
+
+    def _list_choices(self) -> list[Choice]:
+        return [
+            Choice(name, name, project["description"])
+            for name, project in self._plan.projects.items()
+        ]
+
+
+def _read_name(channel: Channel) -> str:
+    """A damaged record names a project that does not exist, and so leads to no other directory."""
+    if not channel.has_record(RECORD):
+        return ""
+    return str(channel.read_record(RECORD).get("name", "(unknown)"))

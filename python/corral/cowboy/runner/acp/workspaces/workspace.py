@@ -1,0 +1,110 @@
+"""Read the files that an agent links in its reply, if they are inside its workspace."""
+
+import mimetypes
+import os
+import re
+import stat
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote
+
+from corral.cowboy.attachments import Attachment, AttachmentError
+from corral.cowboy.runner.acp.tool_calls import list_paths
+from corral.cowboy.runner.acp.workspaces.provenance import Provenance
+
+INSTRUCTIONS = (
+    "Note from the chat client: the user cannot open your files. To send one, link it in your "
+    "final reply, like [report.pdf](out/report.pdf), and it is attached. It must be inside your "
+    "working directory, and you must have read, written or copied it in this conversation. Do not "
+    "link files that you only mention."
+)
+
+_CODE_OR_LINK = re.compile(
+    r"(?P<fence>`{3,}|~{3,})(?s:.*?)(?:(?P=fence)|\Z)|`[^`\n]*`"
+    r"|!?\[(?P<label>[^][\n]{0,300})\]"
+    r"""\((?:<(?P<spaced>[^>\n]{1,1024})>|(?P<target>(?:[^()\n"]|\([^()\n]{0,99}\)){1,1024}))"""
+    r"""(?:"[^"\n]{0,300}")?\)"""
+)
+_LOCAL_SCHEME = re.compile(r"\A(file://(localhost)?(?=/)|file:|sandbox:)", re.IGNORECASE)
+_OTHER_SCHEME = re.compile(r"\A([a-z][a-z\d+.-]*:|//|#)", re.IGNORECASE)
+_SOURCE_LINE = re.compile(r"(:\d+(:\d+|-\d+)?|#L\d+.*)\Z")
+
+
+def local_path(target: str) -> str | None:
+    """Return a link's path, or None if it points to a server or to a line of source code."""
+    path = _LOCAL_SCHEME.sub("", target.strip())
+    return None if _OTHER_SCHEME.match(path) or _SOURCE_LINE.search(path) else path
+
+
+def replace_links(text: str, attach: Callable[[str], bool]) -> str:
+    """Offer each Markdown link outside code to `attach`. An attached one becomes its label."""
+
+    def replace(match: re.Match[str]) -> str:
+        path = local_path(match["spaced"] or match["target"] or "#")
+        return match["label"] if path and attach(path) else match[0]
+
+    return _CODE_OR_LINK.sub(replace, text) if "](" in text else text
+
+
+class Workspace:
+    """`root` has no symbolic links. `channels` holds other conversations, and may be inside it."""
+
+    def __init__(self, root: Path, channels: Path, provenance: Provenance | None = None) -> None:
+        self._root, self._channels, self._provenance = root, channels, provenance
+
+    def note_success(self, tool_call: Mapping[str, Any]) -> None:
+        """Note the files of a completed call. A command's locations prove nothing."""
+        if self._provenance is not None and tool_call.get("kind") in ("read", "edit", "move"):
+            self._provenance.add_files(list_paths(tool_call))
+
+    def read(self, link: str, max_bytes: int) -> Attachment | None:
+        """Return the linked file, or None if the link names none. Raises `AttachmentError`."""
+        try:
+            path = self._root / link
+            if not os.path.lexists(path):
+                path = self._root / unquote(link)
+            self._check(Path(os.path.realpath(path)))  # first: do not reveal what exists outside
+            # O_PATH opens nothing, and the kernel then names the file that we really hold.
+            handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
+        except PermissionError as error:
+            raise AttachmentError("it is not readable") from error
+        except AttachmentError:
+            raise
+        except (OSError, ValueError):
+            return None
+        try:
+            return self._read_open(Path(f"/proc/self/fd/{handle}"), path.name, max_bytes)
+        except OSError as error:
+            raise AttachmentError("it is not readable") from error
+        finally:
+            os.close(handle)
+
+    def _read_open(self, handle: Path, name: str, max_bytes: int) -> Attachment | None:
+        self._check(handle.readlink())
+        status = handle.stat()
+        if stat.S_ISDIR(status.st_mode):
+            return None
+        if not stat.S_ISREG(status.st_mode) or status.st_nlink > 1:
+            raise AttachmentError("it is a special file or has a hard link")
+        with handle.open("rb") as file:
+            body = file.read(max_bytes + 1) if status.st_size <= max_bytes else None
+        if body is None or len(body) > max_bytes:
+            raise AttachmentError("it is too large")
+        if self._provenance is not None:
+            version = handle.stat().st_ctime_ns  # after the read, so that it covers these bytes
+            if objection := self._provenance.find_objection(handle.readlink(), version):
+                raise AttachmentError(objection)
+        media_type, compression = mimetypes.guess_type(name)
+        if media_type is None or compression:
+            media_type = "application/octet-stream"
+        return Attachment("base64", body, os.fsencode(name).decode(errors="replace"), media_type)
+
+    def _check(self, real: Path) -> None:
+        is_own = self._channels in self._root.parents  # a channel's directory, or a checkout
+        foreign = real.is_relative_to(self._channels) and not is_own
+        if foreign or not real.is_relative_to(self._root):
+            raise AttachmentError("it is outside the agent's workspace")
+        # Agents' own rules protect .env, .git and logins, and a link would get around them.
+        if any(part.startswith(".") for part in real.relative_to(self._root).parts):
+            raise AttachmentError("hidden files are never sent")

@@ -1,0 +1,329 @@
+"""The invariants of a run, as pure functions that yield violations.
+
+Safety is always checked. Liveness (`quiet`, `leftover`) is checked after the faults have stopped
+and a timeout has passed.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass, field
+from functools import cached_property
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from corral.demo.checker.evidence import (
+    Binding,
+    Effect,
+    Evidence,
+    Policy,
+    Seen,
+    Sent,
+    TurnRow,
+    entry_order,
+)
+
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
+
+SummaryT = TypeVar("SummaryT", bound="DataclassInstance")
+
+REPLIES = {"completed", "input_required", "failed"}
+NEVER_RAN = {
+    "content_too_large",
+    "metadata_invalid",
+    "kind_unknown",
+    "start_failed",
+    "payload_lost",
+    "cancel_applied",
+    "cancel_too_late",
+    "cancel_unknown",
+    "empty",
+}
+CERTAINLY_RAN = {"completed", "exit_nonzero", "timeout", "output_invalid", "reply_too_large"}
+TERMINAL = {"done", "empty", "dead", "cancelled"}
+REMOVED = {"trimmed", "deleted"}
+OUTCOME_OF_ACTION = {
+    "answer": "completed",
+    "orphan": "completed",
+    "exit": "exit_nonzero",
+    "garbage": "output_invalid",
+    "big": "reply_too_large",
+    "hang": "timeout",
+}
+CLOCK_TOLERANCE_MS = 5.0  # Redis stamps an entry with the start of its command, to a millisecond
+
+
+@dataclass(frozen=True)
+class Violation:
+    """A broken guarantee: the rule, the ids concerned and a description."""
+
+    rule: str
+    ids: tuple[str, ...]
+    message: str
+
+    def __str__(self) -> str:
+        return f"{self.rule}: {', '.join(self.ids)}: {self.message}"
+
+
+@dataclass(frozen=True)
+class Report(Generic[SummaryT]):
+    """A checker's findings and its summary, a dataclass of counts."""
+
+    violations: list[Violation]
+    summary: SummaryT
+
+    @property
+    def ok(self) -> bool:
+        return not self.violations
+
+    def as_dict(self) -> dict[str, object]:
+        return {
+            "ok": self.ok,
+            "summary": asdict(self.summary),
+            "violations": [asdict(violation) for violation in self.violations],
+        }
+
+
+@dataclass
+class Group:
+    """The sends of one message, with the same content and message id, and its ledger rows."""
+
+    sends: list[Sent] = field(default_factory=list)
+    rows: list[TurnRow] = field(default_factory=list)
+
+    @property
+    def first(self) -> Sent:
+        return self.sends[0]
+
+    @property
+    def lost_answers(self) -> int:
+        return sum(sent.lost_answers for sent in self.sends)
+
+    @property
+    def ids(self) -> tuple[str, ...]:
+        return tuple(f"{sent.source}/{sent.entry_id}" for sent in self.sends)
+
+
+class Case:
+    """The evidence, indexed for the rules."""
+
+    def __init__(self, evidence: Evidence) -> None:
+        self.evidence = evidence
+        self.by_turn = {row.turn_id: row for row in evidence.rows}
+        self.notes: dict[tuple[str, str], list[str]] = defaultdict(list)
+        for note in evidence.notes:
+            if note.entry_id is not None:
+                self.notes[note.source, note.entry_id].append(note.kind)
+        self.seen: dict[str, list[Seen]] = defaultdict(list)
+        for seen in sorted(evidence.seen, key=lambda seen: entry_order(seen.outbox_id)):
+            self.seen[seen.turn_id].append(seen)
+        self.effects: dict[str, list[Effect]] = defaultdict(list)
+        for effect in sorted(evidence.effects, key=lambda effect: effect.at_ms):
+            self.effects[effect.turn].append(effect)
+        self.strangers: list[TurnRow] = []
+        self.groups = self._group()
+        self.group_of = {row.turn_id: group for group in self.groups for row in group.rows}
+
+    def _group(self) -> list[Group]:
+        groups: dict[tuple[str, str, str], Group] = {}
+        owner: dict[tuple[str, str], Group] = {}
+        for sent in self.evidence.sent:
+            name = sent.binding.message_id
+            key = (sent.source, name or sent.entry_id, sent.said if name else "")
+            group = groups.setdefault(key, Group())
+            group.sends.append(sent)
+            owner[sent.source, sent.entry_id] = group
+        for row in self.evidence.rows:
+            known = owner.get((row.source, row.entry_id)) or self._find_retried_send(row, groups)
+            if known is None:
+                self.strangers.append(row)
+            else:
+                known.rows.append(row)
+        return list(groups.values())
+
+    @staticmethod
+    def _find_retried_send(row: TurnRow, groups: dict[tuple[str, str, str], Group]) -> Group | None:
+        """Find the message of a row that came from a send whose response was lost."""
+        for (source, name, _), group in groups.items():
+            ours = (source, name) == (row.source, row.message_id)
+            if ours and group.lost_answers and not group.rows:
+                return group
+        return None
+
+    def policy(self, source: str) -> Policy:
+        return self.evidence.policies.get(source, Policy())
+
+    def finals(self, turn_id: str) -> list[Seen]:
+        """Return a turn's outbox entries, except `held` notices."""
+        return [seen for seen in self.seen.get(turn_id, []) if seen.outcome != "held"]
+
+    def starts(self, turn_id: str) -> list[Effect]:
+        return [effect for effect in self.effects.get(turn_id, []) if effect.ev == "start"]
+
+    @cached_property
+    def runner_deaths_ms(self) -> list[int]:
+        """The times at which the runner was killed or crashed."""
+        return [
+            happening.at_ms
+            for happening in self.evidence.happenings
+            if happening.process == "runner"
+            and (happening.lethal or (happening.what == "ended" and happening.code))
+        ]
+
+    def runner_died_during(self, row: TurnRow) -> bool:
+        """Whether a runner died between the arrival of a turn's entry and its last outbox entry."""
+        answers = [entry.added_ms for entry in self.seen.get(row.turn_id, [])]
+        until_ms = max(answers, default=None)
+        from_ms = entry_order(row.entry_id)[0]
+        return any(
+            from_ms <= at_ms and (until_ms is None or at_ms <= until_ms)
+            for at_ms in self.runner_deaths_ms
+        )
+
+    @cached_property
+    def cancel_names(self) -> set[tuple[str, str]]:
+        return {(s.source, s.cancels) for s in self.evidence.sent if s.cancels}
+
+
+Rule = Callable[[Case], Iterator[Violation]]
+
+
+def check_one_turn(case: Case) -> Iterator[Violation]:
+    """Every confirmed `XADD` is accounted for exactly once, and a message has one turn."""
+    for group in case.groups:
+        if len(group.rows) > 1:
+            ids = tuple(row.turn_id for row in group.rows)
+            yield Violation("duplicated_turn", ids, "one message has several turns")
+        for sent in group.sends:
+            at = (sent.source, sent.entry_id)
+            notes = set(case.notes.get(at, []))
+            fine = any((row.source, row.entry_id) == at for row in group.rows)
+            fine = fine or bool(group.rows and "duplicate" in notes)
+            fine = fine or bool(notes & REMOVED and "/".join(at) in case.evidence.removed)
+            if not fine:
+                recorded = ", ".join(sorted(notes)) or "nothing"
+                message = f"no turn, and the ledger recorded {recorded} for it"
+                yield Violation("lost", ("/".join(at),), message)
+    for row in case.strangers:
+        yield Violation("invented_turn", (row.turn_id,), "its entry has no sender")
+
+
+def check_terminal(case: Case) -> Iterator[Violation]:
+    """Every turn is terminal, or held under `on_interrupt = hold`."""
+    for row in case.evidence.rows:
+        waits = row.state == "held" and case.policy(row.source).on_interrupt == "hold"
+        if row.state not in TERMINAL and not waits:
+            yield Violation("not_terminal", (row.turn_id,), f"still {row.state}")
+
+
+def check_one_reply(case: Case) -> Iterator[Violation]:
+    """Each turn has one reply or notice, and the ledger agrees with the outbox."""
+    for row in case.evidence.rows:
+        seen = case.seen.get(row.turn_id, [])
+        finals = case.finals(row.turn_id)
+        ids = (row.turn_id, *(entry.outbox_id for entry in seen))
+        if sum(entry.slot == "reply" for entry in seen) > 1:
+            yield Violation("reply_twice", ids, "two replies for one turn")
+        elif len(finals) > 1:
+            yield Violation("answered_twice", ids, "several answers for one turn")
+        wanted = 0 if row.state in {"empty", "held"} else 1
+        if len(finals) < wanted:
+            yield Violation(
+                "unanswered",
+                ids,
+                f"{row.state} ({row.outcome}), but the sender got no reply or notice",
+            )
+        elif wanted == 0 and finals:
+            yield Violation("answered_twice", ids, f"an answer although it is {row.state}")
+        helds = len(seen) - len(finals)
+        if row.state == "held" and helds == 0:
+            yield Violation("unanswered", ids, "held, but the sender got no notice")
+        if helds > max(1, row.starts):
+            yield Violation("answered_twice", ids, "several notices for one hold")
+        if finals and row.state in TERMINAL and finals[-1].outcome != row.outcome:
+            message = f"the outbox has {finals[-1].outcome}, the ledger {row.outcome}"
+            yield Violation("outcome_differs", ids, message)
+        for entry in seen:
+            if (entry.slot == "reply") != (entry.outcome in REPLIES):
+                yield Violation("slot_wrong", ids, f"{entry.outcome} in slot {entry.slot}")
+
+
+def check_bindings(case: Case) -> Iterator[Violation]:
+    """Each outbox entry replies to an entry that was sent, and echoes its fields."""
+    for turn_id, entries in case.seen.items():
+        group = case.group_of.get(turn_id)
+        row = case.by_turn.get(turn_id)
+        for entry in entries:
+            ids = (turn_id, entry.outbox_id)
+            if group is None or row is None:
+                yield Violation("invented_answer", ids, "no such turn")
+                continue
+            if (entry.source, entry.in_reply_to) != (row.source, row.entry_id):
+                yield Violation("binding_wrong", ids, f"in reply to {entry.in_reply_to}")
+            for name in Binding.__dataclass_fields__:
+                sent, back = getattr(group.first.binding, name), getattr(entry.binding, name)
+                if back != sent and not (group.first.label == "metadata" and back is None):
+                    yield Violation("binding_wrong", ids, f"{name}: {back!r} for {sent!r}")
+
+
+def check_outcomes(case: Case) -> Iterator[Violation]:
+    """The outcome is possible for this message, and the reply is the expected one."""
+    for group in case.groups:
+        for row in group.rows:
+            allowed = _allowed_outcomes(case, group, row)
+            if row.state in TERMINAL and row.outcome not in allowed:
+                message = f"{row.outcome}, expected {' or '.join(sorted(allowed))}"
+                yield Violation("outcome_wrong", (row.turn_id,), message)
+            for entry in case.finals(row.turn_id):
+                if entry.outcome == "completed" and not _is_answer(case, group, row, entry):
+                    yield Violation("answer_wrong", (row.turn_id, entry.outbox_id), entry.content)
+    yield from _check_cancels(case)
+
+
+def _allowed_outcomes(case: Case, group: Group, row: TurnRow) -> set[str]:
+    policy = case.policy(row.source)
+    fixed = {
+        "empty": {"empty"},
+        "large": {"content_too_large"},
+        "metadata": {"metadata_invalid"},
+        "unknown": {"kind_unknown"},
+        "cancel": {"cancel_applied", "cancel_too_late", "cancel_unknown"},
+    }
+    if group.first.label in fixed:
+        return fixed[group.first.label]
+    names = {row.entry_id, row.turn_id, row.message_id or row.entry_id}
+    cancelled = {"cancelled"} if any((row.source, n) in case.cancel_names for n in names) else set()
+    if policy.runner == "echo":
+        return {"completed", "reply_too_large"} | cancelled
+    allowed = {OUTCOME_OF_ACTION[group.first.action]} | cancelled
+    if case.runner_died_during(row):
+        given_up = {"notify": {"interrupted"}, "resume": {"poisoned"}}
+        allowed |= given_up.get(policy.on_interrupt, set())
+        if row.turn_id in case.evidence.abandoned:
+            allowed.add("abandoned")
+    return allowed
+
+
+def _is_answer(case: Case, group: Group, row: TurnRow, entry: Seen) -> bool:
+    if case.policy(row.source).runner == "echo":
+        return entry.content_sha == group.first.content
+    return entry.content == f"answer {group.first.content[:32]} {row.turn_id}"
+
+
+def _check_cancels(case: Case) -> Iterator[Violation]:
+    """An applied cancel has a cancelled target, and a known target is never reported unknown."""
+    for row in case.evidence.rows:
+        group = case.group_of.get(row.turn_id)
+        if group is None or group.first.label != "cancel" or row.outcome is None:
+            continue
+        name = group.first.cancels
+        targets = [
+            target
+            for target in case.evidence.rows
+            if target.source == row.source
+            and name in {target.entry_id, target.message_id, target.turn_id}
+        ]
+        if row.outcome == "cancel_applied" and all(t.outcome != "cancelled" for t in targets):
+            yield Violation("cancel_wrong", (row.turn_id,), "applied, but nothing is cancelled")
+        earlier = [t for t in targets if entry_order(t.entry_id) < entry_order(row.entry_id)]
+        if row.outcome == "cancel_unknown" and earlier:
+            yield Violation("cancel_wrong", (row.turn_id,), f"{earlier[0].turn_id} was known")

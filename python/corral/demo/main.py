@@ -1,0 +1,404 @@
+"""`corral demo`: kill every service under load, then account for every message.
+
+The load is Matrix mentions to `scout` (a program) and `pilot` (a live session), direct inbox
+entries, and TAMQ wakes for a tmux pane and a pty. SIGKILLs follow a seeded schedule. Checkers then
+compare the senders' records with the ledgers and the agents' effect logs. The exit status is 0 only
+if the guarantees hold.
+"""
+
+import argparse
+import asyncio
+import json
+import random
+import shutil
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from corral.core.errors import CorralError
+from corral.demo.checker import mentions as mentions_model
+from corral.demo.checker.evidence import Evidence
+from corral.demo.checker.inbound import Summary, reconcile
+from corral.demo.checker.mentions import MentionEvidence, MentionSummary
+from corral.demo.checker.rules import Report, Violation
+from corral.demo.checker.wakes import WakeEvidence, WakeSummary, check_wakes
+from corral.demo.report import html_data
+from corral.demo.report.html_page import Page
+from corral.demo.report.terminal import Progress, print_table, rows
+from corral.demo.scenarios import live_session
+from corral.demo.scenarios.collect import collect, keep
+from corral.demo.scenarios.faults import Fault, inject
+from corral.demo.scenarios.mentions import Mentions, add_turns, allow_posts
+from corral.demo.scenarios.wakes import TAMQ, Wakes
+from corral.demo.workload import send_all
+from corral.local import hints
+from corral.local.servers import synapse, wait
+from corral.local.servers.postgres import choose_postgres
+from corral.local.servers.supervisor import Supervisor
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.lifecycle import cancel_on_sigterm
+from corral.local.stack.plan import Mix, Planned, Planner
+
+SOURCES = ("chat",)
+SENDERS = ("ada", "grace", "edsger")
+CHANNELS = ("ops", "build", "docs", "alerts", "lab")
+MESSAGES = 30
+MESSAGES_MAX = 2000
+SENT_WHILE_DOWN = 5
+SENDING_S = 13.0
+KILLS: tuple[tuple[str, ...], ...] = (
+    (DAEMON,),
+    (RUNNER,),
+    (REDIS,),
+    (DAEMON,),
+    (RUNNER,),
+    (REDIS,),
+    (DAEMON, RUNNER, REDIS),
+)
+KILLS_FROM_S = 1.0
+QUIET_TIMEOUT_S = 20.0
+LOOK_S = 0.1
+KEEP_IN = Path(".corral") / "demo"
+WAKES = "wakes"  # TAMQ's subdirectory of the deployment
+SEED_MAX = 2**31
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The command-line options."""
+
+    seed: int
+    messages: int = MESSAGES
+    json: bool = False
+    server: str | None = None
+    keep: Path = KEEP_IN
+    report: Path | None = None  # path of the HTML report
+    rooms: bool = True  # also send Matrix mentions
+
+    @property
+    def command(self) -> str:
+        more = f" --messages {self.messages}" if self.messages != MESSAGES else ""
+        more += f" --server {self.server}" if self.server else ""
+        more += "" if self.rooms else " --no-rooms"
+        return f"{hints.program()} demo --seed {self.seed}{more}"
+
+
+def planned_messages(settings: Settings, rng: random.Random) -> list[Planned]:
+    """The messages: most take a few hundred milliseconds, some take seconds."""
+    count = settings.messages
+    slow = max(1, count // 12)
+    duration_s = SENDING_S * max(1.0, count / (MESSAGES * 4))
+    plans: list[Planned] = []
+    for amount, work_s in ((count - slow, (0.2, 0.8)), (slow, (1.5, 2.5))):
+        mix = Mix(SOURCES, amount, duration_s, SENDERS, CHANNELS, work_s=work_s, plain=True)
+        plans += Planner(rng, mix, prefix=f"demo{len(plans)}").plan()
+    ordered = sorted(plans, key=lambda planned: planned.at_s)
+    return [replace(planned, key=key) for key, planned in enumerate(ordered)]
+
+
+def planned_kills(rng: random.Random, end_s: float) -> list[Fault]:
+    """Plan the kills: each process several times, alone and together, in seeded order."""
+    order = list(KILLS)
+    rng.shuffle(order)
+    step_s = (end_s - KILLS_FROM_S) / len(order)
+    return [
+        Fault(KILLS_FROM_S + step_s * (number + rng.uniform(0.0, 0.6)), "kill", processes)
+        for number, processes in enumerate(order)
+    ]
+
+
+async def play(
+    settings: Settings,
+    deployment: Deployment,
+    wakes: Wakes,
+    mentions: Mentions | None,
+    progress: Progress,
+) -> bool:
+    """Play the whole scenario. Return whether the services became idle in time."""
+    rng = random.Random(f"demo:{settings.seed}")
+    planned = planned_messages(settings, rng)
+    early = [replace(item, at_s=0.0) for item in planned[:SENT_WHILE_DOWN]]
+    later = planned[SENT_WHILE_DOWN:]
+    kills = planned_kills(rng, max(SENDING_S, later[-1].at_s if later else 0.0))
+    async with asyncio.TaskGroup() as group:
+        watching = group.create_task(watch(progress))
+        waking = group.create_task(wakes.play())
+        readers = [deployment.reader(source, trim=True) for source in SOURCES]
+        try:
+            for reader in readers:
+                group.create_task(reader.run())
+            asking = group.create_task(mentions.play()) if mentions else None
+            quiet = await _send_and_kill(deployment, progress, early, later, kills)
+            progress.enter("waiting for the last wakes")
+            await waking
+            if asking is not None:
+                progress.enter("waiting for the last mentions")
+                await asking
+                quiet = await deployment.until_quiet(QUIET_TIMEOUT_S)
+        finally:
+            watching.cancel()
+            for reader in readers:
+                reader.stop()
+    return quiet
+
+
+async def _send_and_kill(
+    deployment: Deployment,
+    progress: Progress,
+    early: Sequence[Planned],
+    later: Sequence[Planned],
+    kills: Sequence[Fault],
+) -> bool:
+    progress.enter(f"sending {len(early)} messages while nothing runs")
+    await send_all(deployment.sender, early, time.monotonic())
+    progress.enter("starting daemon and runner")
+    await deployment.start()
+    progress.enter(f"sending {len(later)} messages while processes are killed")
+    start_s = time.monotonic()
+    async with asyncio.TaskGroup() as work:
+        work.create_task(send_all(deployment.sender, later, start_s))
+        for fault in kills:
+            work.create_task(inject(deployment.supervisor, fault, start_s))
+    progress.enter("no more kills: waiting for the last replies")
+    return await deployment.until_quiet(QUIET_TIMEOUT_S)
+
+
+async def watch(progress: Progress) -> None:
+    while True:
+        progress.look()
+        await wait.at(time.monotonic() + LOOK_S)
+
+
+@dataclass(frozen=True)
+class Reports:
+    """The checkers' reports on inbox entries, wakes and mentions."""
+
+    inbound: Report[Summary]
+    wakes: Report[WakeSummary]
+    mentions: Report[MentionSummary] | None
+    page: Page
+
+    @property
+    def ok(self) -> bool:
+        return not self.violations
+
+    @property
+    def violations(self) -> list[Violation]:
+        mentions = [] if self.mentions is None else self.mentions.violations
+        return [*self.inbound.violations, *self.wakes.violations, *mentions]
+
+    def as_dict(self) -> dict[str, object]:
+        mentions = None if self.mentions is None else self.mentions.as_dict()
+        parts = {"wakes": self.wakes.as_dict(), "mentions": mentions}
+        return {**self.inbound.as_dict(), "ok": self.ok, **parts}
+
+
+@dataclass
+class RunEvidence:
+    """The results of each part of a run."""
+
+    inbound: Evidence
+    wakes: WakeEvidence
+    mentions: MentionEvidence | None
+
+
+def _configure_pilot(base: Path, sources: dict[str, Any]) -> None:
+    live_session.woken_in(WAKES)(base, sources)
+    allow_posts(sources)
+
+
+async def demo(settings: Settings) -> tuple[Reports, Path | None]:
+    """Run the demo. Return the reports and, after a failure, the directory with its evidence."""
+    others = {mentions_model.LIVE: _configure_pilot}
+    options = Options(server=settings.server, edit=allow_posts, others=others)
+    async with Deployment(options) as deployment:
+        supervisors = [deployment.supervisor]
+        drawn = random.Random(f"wakes:{settings.seed}")
+        wakes = Wakes(deployment.base / WAKES, drawn, repos=[live_session.REPO])
+        mentions = None
+        if settings.rooms:
+            live = live_session.Pilot(deployment, wakes.environment)
+            mentions = Mentions(deployment, live, random.Random(f"mentions:{settings.seed}"))
+        with Progress(
+            deployment.board, supervisors, settings.messages, quiet=settings.json
+        ) as progress:
+            progress.enter(f"{deployment.server_kind} with the generated ACL file")
+            evidence = await _run(settings, deployment, wakes, mentions, progress)
+        reports = _check_evidence(settings, evidence, supervisors)
+        if reports.ok:
+            return reports, None
+        notes = [settings.command, "", *(str(violation) for violation in reports.violations)]
+        folder = keep(deployment, evidence.inbound, settings.keep / f"seed-{settings.seed}", notes)
+        wakes.keep(evidence.wakes, folder / WAKES)
+        if evidence.mentions is not None:
+            evidence.mentions.save(folder / "mentions.json")
+        return reports, folder
+
+
+async def _run(
+    settings: Settings,
+    deployment: Deployment,
+    wakes: Wakes,
+    mentions: Mentions | None,
+    progress: Progress,
+) -> RunEvidence:
+    errors: list[str] = []
+    quiet = False
+    asked = None
+    progress.enter("TAMQ, with a session in tmux and one on a pty")
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(wakes)
+        progress.supervisors.append(wakes.supervisor)
+        progress.more = [wakes.counts]
+        if mentions is not None:
+            progress.supervisors.append(mentions.supervisor)
+            progress.enter("gateway, PostgreSQL, Synapse, bridge, pilot; people join rooms")
+            await stack.enter_async_context(mentions)
+            progress.more.append(mentions.counts)
+        try:
+            quiet = await play(settings, deployment, wakes, mentions, progress)
+        except* wait.WaitTimeoutError as group:
+            errors += [str(error) for error in group.exceptions]
+        progress.enter("reconciling")
+        woken = await wakes.evidence()
+        if mentions is not None:
+            asked = await mentions.evidence()
+            logs = deployment.supervisor.logs
+            mentions.keep_logs(logs)
+            shutil.copy(wakes.supervisor.log_file(TAMQ), logs)  # mentions went through it, too
+    evidence = await collect(deployment, quiet=quiet)
+    evidence.trouble += errors
+    if asked is not None:
+        add_turns(asked, evidence)
+    return RunEvidence(evidence, woken, asked)
+
+
+def _check_evidence(
+    settings: Settings, evidence: RunEvidence, supervisors: Sequence[Supervisor]
+) -> Reports:
+    inbound, wakes = reconcile(evidence.inbound), check_wakes(evidence.wakes)
+    mentions = (
+        None if evidence.mentions is None else mentions_model.check_mentions(evidence.mentions)
+    )
+    table = [*rows(inbound.summary), *wakes.summary.rows()]
+    violations = [*inbound.violations, *wakes.violations]
+    messages, hops = html_data.messages(evidence.inbound), html_data.hops(evidence.inbound)
+    if evidence.mentions is not None and mentions is not None:
+        table = [*mentions.summary.rows(), *table]
+        violations += mentions.violations
+        messages = [*mentions_model.messages(evidence.mentions), *messages]
+        hops = [*mentions_model.hops(evidence.mentions), *hops]
+    page = Page(
+        title=f"Corral's demo, seed {settings.seed}",
+        ok=not violations,
+        command=settings.command,
+        rows=table,
+        violations=[str(violation) for violation in violations],
+        lanes=html_data.lanes([supervisor.timeline for supervisor in supervisors]),
+        messages=messages,
+        hops=hops,
+        headlines=_headlines(
+            inbound.summary, wakes.summary, mentions.summary if mentions else None
+        ),
+    )
+    return Reports(inbound, wakes, mentions, page)
+
+
+def _headlines(
+    inbound: Summary, wakes: WakeSummary, mentions: MentionSummary | None
+) -> list[tuple[str, str]]:
+    def outcome(sent: int, part: Summary | MentionSummary, twice: int) -> str:
+        notices = f", {part.notices} with a notice" if part.notices else ""
+        return (
+            f"{sent} sent, {part.answered} answered{notices}, {part.lost} lost, {twice} duplicated"
+        )
+
+    kills = inbound.kills + wakes.kills + (mentions.kills if mentions else 0)
+    lines = [
+        ("Redis messages", outcome(inbound.sent, inbound, inbound.duplicated)),
+        (
+            "Terminal wakes",
+            f"{wakes.sent} sent, {wakes.acknowledged} acknowledged, {wakes.lost} lost",
+        ),
+        ("Processes killed", f"{kills}, with SIGKILL"),
+    ]
+    if mentions:
+        lines.insert(0, ("Matrix mentions", outcome(mentions.asked, mentions, mentions.doubled)))
+        unprompted = (
+            f"{mentions.deliveries_ended} of {mentions.deliveries} webhooks, "
+            f"{mentions.scheduled_runs} scheduled, {mentions.late_reports} late reports"
+        )
+        lines.insert(1, ("Unprompted work", unprompted))
+    return lines
+
+
+def parse(argv: Sequence[str]) -> Settings:
+    parser = argparse.ArgumentParser(
+        prog=f"{hints.program()} demo",
+        description="Send messages while every service is killed, then check that none was lost.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("--seed", type=int, help="seed for messages and kills (default: random)")
+    parser.add_argument(
+        "--messages", type=int, default=MESSAGES, metavar="N", help="Redis messages to send"
+    )
+    parser.add_argument("--json", action="store_true", help="print all counts as JSON")
+    parser.add_argument(
+        "--server", choices=["redis", "valkey"], help="default: the first one found"
+    )
+    parser.add_argument("--keep", type=Path, default=KEEP_IN, help="where a failed run is kept")
+    parser.add_argument(
+        "--report", type=Path, metavar="FILE", help="write an HTML report with a timeline"
+    )
+    parser.add_argument(
+        "--no-rooms", action="store_true", help="without Synapse, PostgreSQL, bridge and gateway"
+    )
+    given = parser.parse_args(argv)
+    if not SENT_WHILE_DOWN < given.messages <= MESSAGES_MAX:
+        parser.error(f"--messages must be {SENT_WHILE_DOWN + 1} to {MESSAGES_MAX}")
+    seed = given.seed if given.seed is not None else random.SystemRandom().randrange(SEED_MAX)
+    return Settings(
+        seed, given.messages, given.json, given.server, given.keep, given.report,
+        rooms=not given.no_rooms,
+    )  # fmt: skip
+
+
+def main(argv: Sequence[str]) -> int:
+    try:
+        settings = parse(argv)
+    except SystemExit as error:
+        return 64 if error.code else 0
+    began = time.monotonic()
+    try:
+        if settings.rooms:  # report a missing server before anything starts
+            synapse.find_python()
+            choose_postgres()
+        print(f"seed {settings.seed}", file=sys.stderr, flush=True)
+        reports, folder = asyncio.run(cancel_on_sigterm(demo(settings)))
+        if settings.report is not None:
+            html_data.write(reports.page, settings.report)
+    except CorralError as error:
+        print(f"demo: {error}", file=sys.stderr)
+        return error.exit_code
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        print("interrupted: all processes are stopped", file=sys.stderr)
+        return 130
+    if settings.json:
+        print(json.dumps({"seed": settings.seed, **reports.as_dict()}, indent=2))
+    else:
+        verdict = "PASS: the guarantees hold" if reports.ok else "FAIL: a guarantee is broken"
+        print(f"\n{verdict} (seed {settings.seed}, {time.monotonic() - began:.0f} s)\n")
+        print_table(reports.page.headlines, reports.violations, stream=sys.stdout)
+    if settings.report is not None:
+        print(f"HTML report: {settings.report}", file=sys.stderr)
+    if not reports.ok:
+        print(f"kept in {folder}\nrepeat: {settings.command}", file=sys.stderr)
+    return 0 if reports.ok else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
