@@ -25,11 +25,11 @@ SENTINEL_PASSWORD = "made-up-sentinel-password"
 FAILOVERS = int(os.environ.get("CORRAL_FAILOVERS", "20"))
 
 
-def certificates(folder, ca_options="-addext keyUsage=keyCertSign"):
-    """Create `ca.crt`, and `node.crt` and `node.key` for loopback. Return Redis' TLS settings."""
+def certificates(folder, ca_options="-addext keyUsage=keyCertSign", names=f"IP:{LOOPBACK}"):
+    """Create `ca.crt`, and `node.crt` and `node.key` for `names`. Return Redis' TLS settings."""
     folder.mkdir()
     common = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
-    leaf = f"-addext subjectAltName=IP:{LOOPBACK} -addext basicConstraints=CA:FALSE"
+    leaf = f"-addext subjectAltName={names} -addext basicConstraints=CA:FALSE"
     for name, extra in (
         ("ca", ca_options),
         ("node", f"-CA ca.crt -CAkey ca.key {leaf}"),

@@ -5,6 +5,7 @@
   gita,
   mkShell,
   nixfmt,
+  openssl,
   postgresql,
   python3,
   redis,
@@ -19,6 +20,7 @@ mkShell {
     git
     gita
     nixfmt
+    openssl
     postgresql
     python3
     redis

@@ -8,6 +8,7 @@ from yarl import URL
 
 from corral.bridge.matrix.fields import as_dict, as_text
 from corral.core.errors import UnavailableError
+from corral.core.http.client import find_cause, open_session
 
 TIMEOUT_S: Final = 20.0
 RESPONSE_MAX_BYTES: Final = 65_536
@@ -19,14 +20,35 @@ _HINT: Final = "check the account's user id, or set homeserver_url (--homeserver
 async def discover_homeserver(server_name: str) -> str:
     """Return the base URL. A password goes there, so only this machine may do without HTTPS."""
     problem = f"found no Matrix homeserver for {server_name}"
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S)) as http:
+    cause = None
+    async with open_session(aiohttp.ClientTimeout(total=TIMEOUT_S)) as http:
         for origin in _list_origins(server_name):
             try:
                 if url := await _ask_origin(http, origin):
                     return url
             except _FAILURES as error:
                 problem = f"could not reach {server_name} ({type(error).__name__})"
+                cause = cause or find_cause(error)
+    if cause:
+        raise UnavailableError(f"could not reach {server_name}: {cause.text}", hint=cause.hint)
     raise UnavailableError(problem, hint=_HINT)
+
+
+async def check_homeserver(url: str) -> None:
+    """Raise `UnavailableError` with the cause, unless a homeserver responds at the base URL."""
+    try:
+        async with open_session(aiohttp.ClientTimeout(total=TIMEOUT_S)) as http:
+            if await _is_homeserver(http, URL(url)):
+                return
+    except _FAILURES as error:
+        if cause := find_cause(error):
+            raise UnavailableError(
+                f"could not reach {url}: {cause.text}", hint=cause.hint
+            ) from None
+    raise UnavailableError(
+        f"no Matrix homeserver responds at {url}",
+        hint="check the network, and homeserver_url (--homeserver)",
+    )
 
 
 def _list_origins(server_name: str) -> list[URL]:
@@ -44,8 +66,11 @@ async def _ask_origin(http: aiohttp.ClientSession, origin: URL) -> str | None:
     url = URL((as_text(as_dict(named, "m.homeserver").get("base_url")) or str(origin)).rstrip("/"))
     if url.scheme != "https" and not (origin.host in _LOOPBACK and url.host in _LOOPBACK):
         raise UnavailableError(f"{origin.host} names a homeserver without HTTPS", hint=_HINT)
-    versions = await _fetch_json(http, url / "_matrix/client/versions")
-    return str(url) if "versions" in as_dict(versions) else None
+    return str(url) if await _is_homeserver(http, url) else None
+
+
+async def _is_homeserver(http: aiohttp.ClientSession, url: URL) -> bool:
+    return "versions" in as_dict(await _fetch_json(http, url / "_matrix/client/versions"))
 
 
 async def _fetch_json(http: aiohttp.ClientSession, url: URL) -> object:

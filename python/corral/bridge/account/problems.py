@@ -2,6 +2,8 @@
 
 from typing import Final, NamedTuple
 
+from corral.core.http.proxies import CERTIFICATE_HINT
+
 
 class Advice(NamedTuple):
     """`text` follows the account's user id."""
@@ -49,6 +51,9 @@ ADVICE: Final = {
     "terms_not_accepted": Advice(
         "has not accepted its homeserver's terms",
         "log in as the account in a Matrix app and accept them; waiting replies follow",
+    ),
+    "certificate_invalid": Advice(
+        "cannot connect: its homeserver's TLS certificate is not trusted", CERTIFICATE_HINT
     ),
     "homeserver_over_limit": Advice(
         "is blocked, because its homeserver has reached a usage limit",

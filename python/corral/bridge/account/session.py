@@ -21,7 +21,7 @@ from corral.bridge import crashpoints
 from corral.bridge.account.problems import ADVICE, BY_ERRCODE
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError
+from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError, error_code
 from corral.bridge.matrix.devices import DEVICE_NAME, generate_device_id
 from corral.bridge.matrix.fields import as_text
 from corral.bridge.matrix.pacing import Pacing
@@ -30,6 +30,7 @@ from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.core import files, logs
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError
+from corral.core.http.client import open_session
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/accounts.sql")
@@ -135,6 +136,10 @@ class Account:
                 raise
             await self.report(problem)
             raise AccountError(problem) from None
+        except (aiohttp.ClientError, MatrixConnectionError) as error:
+            if error_code(error) == "certificate_invalid":
+                await self.report("certificate_invalid")
+            raise
         if sends_event:
             self.pacing.record_sent()
         # A blocked account may still read, so only a new event shows that the block is gone.
@@ -258,8 +263,7 @@ async def open_accounts(
 ) -> AsyncIterator[dict[str, Account]]:
     """Yield the account of each agent; none for an appservice. Each sync holds a connection."""
     timeout = aiohttp.ClientTimeout(SYNC_WAIT_S + settings.request_timeout_s, CONNECT_TIMEOUT_S)
-    connector = aiohttp.TCPConnector(limit=0)
-    async with aiohttp.ClientSession(timeout=timeout, connector=connector) as http:
+    async with open_session(timeout, connections_max=0) as http:
         yield {
             key: Account(agent, settings.homeserver_url, ledger, http, may_log_in=may_log_in)
             for key, agent in settings.agents.items()

@@ -23,6 +23,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core import logs
 from corral.core.crashpoints import crashpoint, register
 from corral.core.diagnosis.findings import Finding, fault
+from corral.core.http.client import find_cause, open_session
 from corral.core.ids import new_uuid
 
 WRITTEN: Final = register("alerts.message.written", "an alert is written, but not committed")
@@ -130,8 +131,9 @@ async def _request_heartbeat(url: str) -> None:
     """The URL is not logged: whoever has it can fake a heartbeat."""
     timeout = aiohttp.ClientTimeout(total=HEARTBEAT_TIMEOUT_S)
     try:
-        async with aiohttp.request("GET", url, timeout=timeout) as response:
+        async with open_session(timeout) as http, http.get(url) as response:
             if not response.ok:
                 _log.warning("heartbeat failed", code=f"http_{response.status}")
     except (aiohttp.ClientError, TimeoutError) as error:
-        _log.warning("heartbeat failed", code=type(error).__name__)
+        cause = find_cause(error)
+        _log.warning("heartbeat failed", code=cause.code if cause else type(error).__name__)

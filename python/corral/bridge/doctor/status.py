@@ -1,6 +1,7 @@
 """`a2a-bridge status`: the doctor's checks that need no write, and the job counts."""
 
 import asyncio
+import contextlib
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
 from corral.core.http import probe
+from corral.core.http.proxies import ProxyUrlError, find_proxy
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/operator.sql")
@@ -80,15 +82,25 @@ def _check_service(ready: probe.Probe, facts: LedgerFacts) -> Iterator[Finding]:
 
 async def _check_matrix(settings: BridgeSettings) -> list[Finding]:
     if not settings.has_accounts:
-        return [await asyncio.to_thread(_check_homeserver, settings)]
+        return [await _check_homeserver(settings)]
     dsn = settings.database.get_secret_value()
     return await check_accounts(settings, Target(dsn, settings.database_pooled, "a2a-bridge cli"))
 
 
-def _check_homeserver(settings: BridgeSettings) -> Finding:
+async def _fetch_whoami(url: str, token: str) -> probe.Probe:
+    """aiohttp is slow to import, so only a request through a proxy uses it."""
+    with contextlib.suppress(ProxyUrlError):
+        if find_proxy(url) is None:
+            return await asyncio.to_thread(probe.fetch, url, token=token)
+    from corral.core.http import client
+
+    return await client.fetch_probe(url, token)
+
+
+async def _check_homeserver(settings: BridgeSettings) -> Finding:
     url, sender = settings.homeserver_url, f"@{settings.sender_localpart}:{settings.server_name}"
     whoami = f"{url.rstrip('/')}/_matrix/client/v3/account/whoami"
-    response = probe.fetch(whoami, token=settings.as_token.get_secret_value())
+    response = await _fetch_whoami(whoami, settings.as_token.get_secret_value())
     code = response.error or f"http_{response.status}"
     if response.status == 200:
         facts = HomeserverFacts(sender=str(response.body.get("user_id")))

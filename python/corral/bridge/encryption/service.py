@@ -36,6 +36,7 @@ from corral.bridge.matrix.api import REQUEST_ERRORS, Api
 from corral.bridge.matrix.messages import OUR_ID, PARTIAL
 from corral.bridge.matrix.sync import SYNC_WAIT_S
 from corral.bridge.settings import BridgeSettings
+from corral.core.http.client import open_session
 from corral.core.metrics import Metrics
 
 CONNECT_TIMEOUT_S: Final = 10.0
@@ -58,8 +59,7 @@ async def key_clients(
         yield {agent: AccountKeyClient(account) for agent, account in accounts.items()}
         return
     timeout = aiohttp.ClientTimeout(SYNC_WAIT_S + settings.request_timeout_s, CONNECT_TIMEOUT_S)
-    connector = aiohttp.TCPConnector(limit=0)
-    async with aiohttp.ClientSession(timeout=timeout, connector=connector) as http:
+    async with open_session(timeout, connections_max=0) as http:
         yield {
             agent: KeyClient(
                 lambda token: Api(settings.homeserver_url, token, http),

@@ -17,6 +17,7 @@ from mautrix.errors import MatrixConnectionError, MatrixRequestError
 from yarl import URL
 
 from corral.bridge.matrix.fields import as_text
+from corral.core.http.client import find_cause
 
 RESPONSE_MAX_BYTES: Final = 32 * 1024 * 1024
 RETRY_AFTER_DEFAULT_MS: Final = 1_000
@@ -52,6 +53,8 @@ REQUEST_ERRORS: Final = (HomeserverError, MatrixConnectionError, TimeoutError)
 
 def error_code(error: Exception) -> str:
     """Name a failure for a log line, without quoting anything."""
+    if cause := find_cause(error):
+        return cause.code
     return str(getattr(error, "errcode", "") or getattr(error, "code", type(error).__name__))
 
 

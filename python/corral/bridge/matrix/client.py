@@ -55,6 +55,7 @@ from corral.bridge.ports import (
     UploadResult,
 )
 from corral.core import logs
+from corral.core.http.client import open_session
 
 DEVICE_ID: Final = "CORRALBRIDGE"
 CONNECT_TIMEOUT_S: Final = 10.0
@@ -124,7 +125,7 @@ class MatrixRooms:
 
     async def __aenter__(self) -> "MatrixRooms":
         timeout = aiohttp.ClientTimeout(total=self.options.timeout_s, connect=CONNECT_TIMEOUT_S)
-        self._session = aiohttp.ClientSession(timeout=timeout)
+        self._session = open_session(timeout)
         self._clients.clear()
         return self
 

@@ -7,6 +7,7 @@ from mautrix.types import SerializerError
 
 from corral.bridge.matrix.api import HomeserverError
 from corral.bridge.ports import AuthFailed, Forbidden, Limited, Problem, TooLarge, Unreachable
+from corral.core.http.client import find_cause
 
 CLIENT_ERRORS: Final = (
     HomeserverError,
@@ -28,6 +29,8 @@ def is_unknown_device(error: Exception) -> bool:
 
 def map_error(error: Exception) -> Problem:
     """Map an exception to the port's result types."""
+    if cause := find_cause(error):
+        return Unreachable(cause.code)
     if not isinstance(error, HomeserverError):
         return Unreachable("timeout" if isinstance(error, TimeoutError) else "no_answer")
     status, code = error.http_status, error.errcode.lower() or f"http_{error.http_status}"

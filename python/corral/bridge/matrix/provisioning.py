@@ -27,6 +27,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.backoff import Backoff
 from corral.core.errors import ConfigError, UnavailableError
 from corral.core.files import read_secret
+from corral.core.http.client import open_session
 
 CLIENT: Final = "_matrix/client/v3"
 REGISTER: Final = "_synapse/admin/v1/register"
@@ -58,7 +59,7 @@ async def create_users(
 ) -> list[str]:
     """Return a line for each change. A restarting homeserver is retried for `timeout_s`."""
     deadline_s, backoff = time.monotonic() + timeout_s, Backoff(0.5, RETRY_DELAY_MAX_S)
-    async with ClientSession(timeout=ClientTimeout(total=settings.request_timeout_s)) as session:
+    async with open_session(ClientTimeout(total=settings.request_timeout_s)) as session:
         provisioner = _Provisioner(settings, declared, session)
         while True:
             try:

@@ -38,12 +38,12 @@ def fetch(url: str, *, unix_socket: str | None = None, token: str = "") -> Probe
             headers = {"Authorization": f"Bearer {token}"} if token else {}
             connection.request("GET", target, headers=headers)
             with connection.getresponse() as response:
-                return Probe(response.status, _parse_object(response.read(BODY_MAX_BYTES)))
+                return Probe(response.status, parse_object(response.read(BODY_MAX_BYTES)))
     except (OSError, ValueError, http.client.HTTPException) as error:
         return Probe(error=getattr(error, "strerror", None) or type(error).__name__)
 
 
-def _parse_object(body: bytes) -> Mapping[str, Any]:
+def parse_object(body: bytes) -> Mapping[str, Any]:
     try:
         parsed = json.loads(body)
     except (ValueError, RecursionError):

@@ -243,6 +243,14 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         return None
 
 
+def build_opener(url: str) -> urllib.request.OpenerDirector:
+    """A server on this machine is never reached through a proxy."""
+    host = urlsplit(url).hostname or ""
+    is_local = re.fullmatch(r"(.*\.)?localhost\.?|127\.[\d.]+|0\.0\.0\.0|::1?", host)
+    proxies = urllib.request.ProxyHandler({} if is_local else None)
+    return urllib.request.build_opener(_NoRedirects, proxies)
+
+
 def endpoint(url: str) -> str:
     """Accept a server's address, its base URL (…/v1) or the full endpoint."""
     parts = urlsplit(url)
@@ -270,7 +278,7 @@ def post(url: str, body: bytes, timeout_s: float) -> object:
         headers["Authorization"] = f"Bearer {key}"
     try:
         request = urllib.request.Request(endpoint(url), body, headers)  # noqa: S310
-        with urllib.request.build_opener(_NoRedirects).open(request, timeout=timeout_s) as response:
+        with build_opener(url).open(request, timeout=timeout_s) as response:
             data = response.read(RESPONSE_MAX_BYTES + 1)
     except urllib.error.HTTPError as error:
         raise read_http_error(error) from error
