@@ -1,4 +1,4 @@
-# The topology of the local deployment, and the smallest complete example: three agents,
+# The built-in agents of `corral up`, and the smallest complete example: three agents,
 # five sources, paths below the directory where it is started.
 {
   paths = {

@@ -26,12 +26,13 @@ from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
 from corral.demo.checker.ledger import copy_ledger
+from corral.demo.deployment import Deployment
 from corral.local.servers import synapse, wait
 from corral.local.servers.matrix_client import Event, Person, replies_to
 from corral.local.servers.ports import free_port
 from corral.local.stack.bridge import BRIDGE, POSTGRES, SERVER_NAME, SYNAPSE, BridgeStack, ghost_of
 from corral.local.stack.bridge import Options as BridgeOptions
-from corral.local.stack.cowboy import Deployment, Options
+from corral.local.stack.cowboy import Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.bridge import echo_bot

@@ -25,8 +25,9 @@ from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams.connection import Wire, connection_to
 from corral.demo.checker.evidence import Effect
 from corral.demo.checker.ledger import copy_ledger, read_effects
+from corral.demo.deployment import Deployment
 from corral.local.servers import wait
-from corral.local.stack.cowboy import DAEMON, RUNNER, Deployment, Options
+from corral.local.stack.cowboy import DAEMON, RUNNER, Options
 from tests.contract.streams import (
     AGENT,
     EVERY,

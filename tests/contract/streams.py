@@ -9,9 +9,9 @@ from typing import Any, Self
 import redis
 import redis.asyncio
 
+from corral.demo.deployment import Deployment
 from corral.local.servers.redis import Login
 from corral.local.servers.redis_client import client, command
-from corral.local.stack.cowboy import Deployment
 
 AGENT = "scout"
 GHOST = "ghost"  # a consumer of the group that is nobody any more

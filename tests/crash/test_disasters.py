@@ -18,11 +18,12 @@ from corral.cowboy.runner.supervision import processes
 from corral.demo.checker.evidence import Evidence
 from corral.demo.checker.inbound import reconcile
 from corral.demo.checker.ledger import read_effects
+from corral.demo.deployment import Deployment
+from corral.demo.plan import Planned
 from corral.demo.scenarios.collect import collect
 from corral.demo.workload import send_all
 from corral.local.servers import wait
-from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
-from corral.local.stack.plan import Planned
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Options
 from tests.harness.inbound import boundaries
 from tests.harness.inbound.trial import Trial, edit_for, launch_for
 

@@ -1,6 +1,7 @@
 """Golden files rendered by Nix. `python -m tests.nix.golden` regenerates them.
 
 - `examples/demo.json`: the rendering of `examples/demo.nix` through `modules/lib`
+- `python/corral/local/stack/topology.json`: the same for one agent, which `corral up` fills in
 - `tests/nix/samples/meeting-names.acl`: the ACL file of that host, which real servers load
 - the tables of `docs/reference/identities.md`, made from that rendering
 """
@@ -13,6 +14,7 @@ from typing import Any
 from tests.nix import acl_lines, hosts, nix
 
 DEMO = nix.EXAMPLES / "demo.json"
+TEMPLATE = nix.ROOT / "python/corral/local/stack/topology.json"
 PAGE = nix.ROOT / "docs" / "reference" / "identities.md"
 HOST = nix.SAMPLES / "meeting-names.nix"
 HOST_ACL = HOST.with_suffix(".acl")
@@ -31,6 +33,11 @@ SHOWN = (
 def demo() -> dict[str, Any]:
     """The rendering of the example, by Nix."""
     return nix.render(f"import {nix.EXAMPLES / 'demo.nix'}")
+
+
+def template() -> dict[str, Any]:
+    agents = '{ agents.the-agent.sources.the-source.runner.kind = "echo"; }'
+    return nix.render(f"(import {nix.EXAMPLES / 'demo.nix'} // {agents})")
 
 
 def host_acl() -> str:
@@ -94,6 +101,7 @@ def write(path: Path, text: str) -> None:
 def main() -> None:
     rendered = demo()
     write(DEMO, canonical(rendered))
+    write(TEMPLATE, canonical(template()))
     write(HOST_ACL, host_acl())
     write(PAGE, page(PAGE.read_text(encoding="utf-8"), rendered))
 

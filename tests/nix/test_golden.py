@@ -15,6 +15,7 @@ from corral.cowboy.config import (
     TamqRunner,
     parse_sources,
 )
+from corral.local.stack.topology import load_rendered
 from tests.nix import acl_lines, golden, nix, topologies
 
 pytestmark = pytest.mark.suite("ci")
@@ -35,6 +36,11 @@ def test_the_golden_file_is_the_rendering(demo: dict[str, Any]) -> None:
     assert golden.DEMO.read_text(encoding="utf-8") == golden.canonical(demo), HOW
 
 
+def test_corral_up_renders_what_nix_renders(demo):
+    assert golden.TEMPLATE.read_text(encoding="utf-8") == golden.canonical(golden.template()), HOW
+    assert json.dumps(load_rendered()) == json.dumps(demo, sort_keys=True)
+
+
 def test_the_page_shows_the_rendering(demo: dict[str, Any]) -> None:
     text = golden.PAGE.read_text(encoding="utf-8")
     assert text == golden.page(text, demo), HOW
@@ -46,6 +52,7 @@ def test_writing_it_anew_changes_nothing(
     page = tmp_path / "page.md"
     page.write_text(f"before\n{golden.BEGIN}\nstale\n{golden.END}\nafter\n", encoding="utf-8")
     monkeypatch.setattr(golden, "DEMO", tmp_path / "demo.json")
+    monkeypatch.setattr(golden, "TEMPLATE", tmp_path / "topology.json")
     monkeypatch.setattr(golden, "PAGE", page)
     golden.main()
     assert golden.DEMO.read_text(encoding="utf-8") == golden.canonical(demo)

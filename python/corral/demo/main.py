@@ -26,6 +26,8 @@ from corral.demo.checker.inbound import Summary, reconcile
 from corral.demo.checker.mentions import MentionEvidence, MentionSummary
 from corral.demo.checker.rules import Report, Violation
 from corral.demo.checker.wakes import WakeEvidence, WakeSummary, check_wakes
+from corral.demo.deployment import Deployment
+from corral.demo.plan import Mix, Planned, Planner
 from corral.demo.report import html_data
 from corral.demo.report.html_page import Page
 from corral.demo.report.terminal import Progress, print_table, rows
@@ -39,9 +41,8 @@ from corral.local import hints
 from corral.local.servers import synapse, wait
 from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.supervisor import Supervisor
-from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Options
 from corral.local.stack.lifecycle import cancel_on_sigterm
-from corral.local.stack.plan import Mix, Planned, Planner
 
 SOURCES = ("chat",)
 SENDERS = ("ada", "grace", "edsger")

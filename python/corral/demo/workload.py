@@ -10,34 +10,17 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
+from typing import Any
 
 import redis
 import redis.asyncio
 
 from corral.demo.checker.evidence import Binding, Seen, Sent, sha, text
+from corral.demo.plan import Planned
 from corral.local.servers import wait
-from corral.local.servers.redis import Login
-from corral.local.servers.redis_client import Address, client, command
+from corral.local.servers.redis_client import client, command
 from corral.local.servers.supervisor import wall_ms
-from corral.local.stack.plan import Planned
-
-READ_BLOCK_MS = 250
-READ_COUNT = 50
-RETRY_S = 0.03
-READER_GROUP = "source"
-SHOWN_MAX_CHARS = 120
-
-LOST = (redis.ConnectionError, redis.TimeoutError, OSError)
-
-
-class Place(Protocol):
-    """A Redis address, and the senders' logins for it."""
-
-    @property
-    def redis_socket(self) -> Address: ...
-
-    def source_login(self, agent: str, source: str) -> Login: ...
+from corral.local.stack.outbox import LOST, RETRY_S, SHOWN_MAX_CHARS, OutboxReader, Place
 
 
 @dataclass
@@ -189,8 +172,8 @@ class Sender:
         return b"not-sent-yet"
 
 
-class Reader:
-    """Reads one source's outbox in its own group, records every entry, then acknowledges it."""
+class Reader(OutboxReader):
+    """Records every entry of an outbox on the board."""
 
     def __init__(
         self,
@@ -203,71 +186,9 @@ class Reader:
         trim: bool = False,
         on_seen: Callable[[Seen], None] = lambda _: None,
     ) -> None:
-        self.source = source
+        super().__init__(place, agent, source, protocol=protocol, trim=trim)
         self.board = board
-        self.outbox = f"{agent}:{source}:outbox"
-        self.trim = trim
         self.on_seen = on_seen
-        login = place.source_login(agent, source)
-        self._stopped = False
-        self._client = client(place.redis_socket, login.username, login.password, protocol=protocol)
-
-    def stop(self) -> None:
-        """Make `run` return soon, even if a cancellation is swallowed."""
-        self._stopped = True
-
-    async def run(self) -> None:
-        """Read until stopped. After a lost connection, resume with the unacknowledged entries."""
-        try:
-            while not self._stopped:
-                try:
-                    await self._create_group()
-                    await self._follow()
-                except (*LOST, redis.ResponseError):
-                    with suppress(*LOST):
-                        await self._client.aclose()
-                    await wait.at(time.monotonic() + RETRY_S)
-        finally:
-            with suppress(*LOST):
-                await self._client.aclose()
-
-    async def _create_group(self) -> None:
-        try:
-            await command(
-                self._client, "XGROUP", "CREATE", self.outbox, READER_GROUP, "0", "MKSTREAM"
-            )
-        except redis.ResponseError as error:
-            if "BUSYGROUP" not in str(error):
-                raise
-
-    async def _follow(self) -> None:
-        position = "0"
-        while not self._stopped:
-            entries = await self._read(position)
-            if not entries:
-                position = ">"
-                continue
-            for outbox_id, fields in entries:
-                if fields:
-                    self._record(outbox_id, fields)
-            last = entries[-1][0]
-            await command(
-                self._client, "XACK", self.outbox, READER_GROUP, *[entry[0] for entry in entries]
-            )
-            if self.trim:
-                ms, _, seq = last.partition("-")
-                await command(self._client, "XTRIM", self.outbox, "MINID", f"{ms}-{int(seq) + 1}")
-            if position != ">":
-                position = last
-
-    async def _read(self, position: str) -> list[tuple[str, dict[bytes, bytes]]]:
-        arguments = ["GROUP", READER_GROUP, "reader", "COUNT", str(READ_COUNT)]
-        if position == ">":
-            arguments += ["BLOCK", str(READ_BLOCK_MS)]
-        answer: Any = await command(
-            self._client, "XREADGROUP", *arguments, "STREAMS", self.outbox, position
-        )
-        return entries_of(answer)
 
     def _record(self, outbox_id: str, fields: dict[bytes, bytes]) -> None:
         content = fields.get(b"content", b"")
@@ -286,23 +207,6 @@ class Reader:
         )
         if self.board.note_seen(seen):
             self.on_seen(seen)
-
-
-def entries_of(answer: Any) -> list[tuple[str, dict[bytes, bytes]]]:
-    """The entries of an `XREADGROUP` of one stream, in the reply shape of either protocol."""
-    if not answer:
-        return []
-    rows = next(iter(answer.values())) if isinstance(answer, dict) else answer[0][1]
-    wrapped = rows and isinstance(rows[0], list) and not (rows[0] and isinstance(rows[0][0], bytes))
-    if isinstance(answer, dict) and wrapped:
-        rows = rows[0]  # the client wraps RESP3's list of entries once more
-    entries: list[tuple[str, dict[bytes, bytes]]] = []
-    for entry_id, fields in rows:
-        pairs = fields or {}
-        if isinstance(pairs, list):
-            pairs = dict(zip(pairs[::2], pairs[1::2], strict=True))
-        entries.append((bytes(entry_id).decode("ascii"), pairs))
-    return entries
 
 
 async def send_all(

@@ -12,16 +12,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.demo.checker.evidence import Seen
-from corral.demo.workload import Reader
 from corral.local import bridge_up, hints, up_options
 from corral.local.stack import own_agent
 from corral.local.stack.console import ConsoleSocket
-from corral.local.stack.cowboy import REDIS, Deployment, Options
+from corral.local.stack.cowboy import REDIS, AgentStack, Options
 from corral.local.stack.crash_loops import run_watched
 from corral.local.stack.lifecycle import run_until_interrupted
 from corral.local.stack.mode import EMBEDDED, Mode
 from corral.local.stack.operator_env import leave_only, write_environment
+from corral.local.stack.outbox import OutboxReader
 from corral.local.stack.resident import Resident
 from corral.local.up_options import PROCESSES
 
@@ -49,15 +48,10 @@ def _settings(given: argparse.Namespace) -> Settings:
     return Settings(ordered, given.dir, given.agent, given.server, given.own, agents)
 
 
-def show(seen: Seen) -> None:
-    """Print one reply or notice, with its turn id."""
-    print(f"{seen.source}: {seen.outcome} ({seen.turn_id}): {seen.content!r}", flush=True)
-
-
 async def up(settings: Settings, mode: Mode = EMBEDDED) -> None:
     """Run the processes until cancelled."""
     # No sweep: the shell that sourced our `env` looks like a process of ours.
-    deployment = Deployment(
+    deployment = AgentStack(
         Options(
             agent=settings.agent,
             server=settings.server,
@@ -75,7 +69,7 @@ async def up(settings: Settings, mode: Mode = EMBEDDED) -> None:
     await run_watched(_serve(settings, deployment, mode), deployment.supervisor)
 
 
-async def _serve(settings: Settings, deployment: Deployment, mode: Mode) -> None:
+async def _serve(settings: Settings, deployment: AgentStack, mode: Mode) -> None:
     async with deployment:
         environment = write_environment(deployment)
         rest = [name for name in settings.processes if name != REDIS]
@@ -93,9 +87,9 @@ async def _serve(settings: Settings, deployment: Deployment, mode: Mode) -> None
             await deployment.stop()
 
 
-async def _show_replies(deployment: Deployment, resident: Resident) -> None:
+async def _show_replies(deployment: AgentStack, resident: Resident) -> None:
     readers = [
-        Reader(deployment.topology, agent, source, deployment.board, on_seen=show)
+        OutboxReader(deployment.topology, agent, source)
         for agent in deployment.agents
         for source in deployment.topology.sources[agent]["sources"]
     ]
@@ -106,7 +100,7 @@ async def _show_replies(deployment: Deployment, resident: Resident) -> None:
             reader.stop()
 
 
-def _summarise(settings: Settings, deployment: Deployment) -> str:
+def _summarise(settings: Settings, deployment: AgentStack) -> str:
     sources = deployment.topology.sources[deployment.agents[0]]["sources"]
     return (
         f"up: {' '.join(settings.processes)} ({deployment.server_kind}), "
@@ -115,7 +109,7 @@ def _summarise(settings: Settings, deployment: Deployment) -> str:
     )
 
 
-def _format_usage(deployment: Deployment, environment: Path, console: str) -> str:
+def _format_usage(deployment: AgentStack, environment: Path, console: str) -> str:
     agent = deployment.agents[0]
     sources = deployment.topology.sources[agent]["sources"]
     quick = "echo" if "echo" in sources else next(iter(sources))

@@ -148,6 +148,6 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
     accounts.add_options(parser)
     add = parser.add_argument_group("without Matrix").add_argument
     add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
-    add("--agent", default=AGENT_NAME, help="an agent of the demo topology (default: %(default)s)")
+    add("--agent", default=AGENT_NAME, help="a built-in agent (default: %(default)s)")
     add("--server", choices=["redis", "valkey"], help="default: the first one found")
     return parser

@@ -246,6 +246,8 @@ def test_agents_run_side_by_side_without_matrix(reachable):
         assert shell.say("stressed") == "desserts"
         assert shell.say("--agent", "pilot", "hi") == "HI!"
         assert shell.run("status").stdout.endswith("2 ok, 0 with warnings, 0 failed\n")
+    logins = {file.name for file in shell.deployment().glob("credentials/redis-agent-*")}
+    assert logins == {"redis-agent-mirror", "redis-agent-pilot"}
 
 
 @pytest.mark.timeout(600)

@@ -12,12 +12,13 @@ import pytest
 
 from corral.demo.checker.mentions import LIVE
 from corral.demo.checker.wakes import check_wakes
+from corral.demo.deployment import Deployment
 from corral.demo.scenarios.live_session import PILOT_SESSION, PROCESSES, REPO, Pilot, woken_in
 from corral.demo.scenarios.wakes import Wakes
 from corral.local.agents.scripted import answer, prompt_for
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Supervisor, left_behind
-from corral.local.stack.cowboy import Deployment, Options
+from corral.local.stack.cowboy import Options
 from corral.local.stack.topology import base_environment, private_base
 
 ENDS_WITHIN_S = 30.0

@@ -18,11 +18,12 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from corral.bridge.ledger.database import Target, connection
+from corral.demo.deployment import Deployment
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, ghost_of
 from corral.local.stack.bridge import Options as BridgeOptions
-from corral.local.stack.cowboy import DAEMON, RUNNER, Deployment, Options
+from corral.local.stack.cowboy import DAEMON, RUNNER, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.operator_env import leave_only, operator_variables
 from corral.local.stack.topology import passable_base

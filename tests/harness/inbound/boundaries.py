@@ -9,8 +9,8 @@ import itertools
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
+from corral.demo.plan import SECRET_WORD, Planned
 from corral.local.agents.scripted import prompt_for
-from corral.local.stack.plan import SECRET_WORD, Planned
 from tests.harness.armed import Arm
 from tests.harness.inbound.trial import Trial
 

@@ -3,8 +3,8 @@
 import random
 from collections.abc import Mapping, Sequence
 
+from corral.demo.plan import Mix
 from corral.demo.scenarios.faults import Fault
-from corral.local.stack.plan import Mix
 from tests.contract.proxy import Cut
 from tests.harness.armed import Arm
 from tests.harness.inbound.trial import Cutting, Trial

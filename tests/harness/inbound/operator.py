@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from corral.core.errors import UnavailableError
 from corral.demo.checker.evidence import Seen
+from corral.demo.deployment import Deployment
 from corral.local.servers import wait
-from corral.local.stack.cowboy import Deployment
 
 PACE_S = 0.2
 ANSWER_TIMEOUT_S = 20.0

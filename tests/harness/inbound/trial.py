@@ -15,14 +15,15 @@ from typing import Any
 
 from corral.demo.checker.inbound import Summary, reconcile
 from corral.demo.checker.rules import Report
+from corral.demo.deployment import Deployment
+from corral.demo.plan import Mix, Planned, Planner
 from corral.demo.report import html_data
 from corral.demo.report.html_page import Hop, Lane, Message
 from corral.demo.scenarios.collect import collect, keep
 from corral.demo.scenarios.faults import Fault, inject, resume_all
 from corral.demo.workload import send_all
 from corral.local.servers import wait
-from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Launch, Options
-from corral.local.stack.plan import Mix, Planned, Planner
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Launch, Options
 from corral.local.stack.topology import Rendered, SourcesEdit
 from tests.contract.proxy import Cut, Proxy
 from tests.harness.armed import read_hits

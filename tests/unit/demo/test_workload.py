@@ -18,9 +18,10 @@ from corral.demo.main import (
     planned_messages,
 )
 from corral.demo.main import parse as parse_demo
-from corral.demo.workload import Board, entries_of
+from corral.demo.plan import SECRET_WORD, Mix, Planned, Planner
+from corral.demo.workload import Board
 from corral.local.agents.scripted import parse
-from corral.local.stack.plan import SECRET_WORD, Mix, Planned, Planner
+from corral.local.stack.outbox import entries_of
 
 MIX = Mix(sources=("a2a", "echo"), count=40, duration_s=2.0)
 

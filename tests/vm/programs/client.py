@@ -16,9 +16,9 @@ import redis
 from pydantic import TypeAdapter
 
 from corral.demo.checker.evidence import Seen, Sent
+from corral.demo.plan import Mix, Planned, Planner
 from corral.demo.workload import Board, Reader, Sender, send_all
 from corral.local.servers import wait
-from corral.local.stack.plan import Mix, Planned, Planner
 from tests.vm.programs import place, record
 from tests.vm.programs.place import Host
 from tests.vm.programs.rest import left

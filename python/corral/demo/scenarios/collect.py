@@ -11,8 +11,8 @@ import redis
 
 from corral.demo.checker.evidence import Evidence, Happening, Leftovers, text
 from corral.demo.checker.ledger import copy_ledger, read_effects, read_ledger
+from corral.demo.deployment import Deployment
 from corral.local.servers.redis_client import decode_map
-from corral.local.stack.cowboy import Deployment
 
 EVIDENCE_FILE = "evidence.json"
 KEPT_FILES_MAX_BYTES = 16 * 1024 * 1024

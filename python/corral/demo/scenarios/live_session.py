@@ -20,11 +20,12 @@ from corral.demo.checker.evidence import Effect, TurnRow
 from corral.demo.checker.ledger import copy_ledger, read_effects, read_ledger
 from corral.demo.checker.mentions import LIVE
 from corral.demo.checker.wakes import ACKNOWLEDGED
+from corral.demo.deployment import Deployment
 from corral.demo.scenarios.wakes import socket_in
 from corral.local.agents.reply_session import JOURNAL
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
-from corral.local.stack.cowboy import DAEMON, RUNNER, Deployment, plain_launch
+from corral.local.stack.cowboy import DAEMON, RUNNER, plain_launch
 from corral.local.stack.gateway import SOURCE
 from corral.tamq.client import AsyncClient
 from corral.tamq.errors import TamqError

@@ -35,6 +35,8 @@ from corral.demo.checker.mentions import (
     collect_replies,
     collect_scheduled,
 )
+from corral.demo.deployment import Deployment
+from corral.demo.plan import SECRET_WORD
 from corral.demo.scenarios import webhooks
 from corral.demo.scenarios.live_session import PILOT_DAEMON, PILOT_RUNNER, PILOT_SESSION, Pilot
 from corral.demo.scenarios.live_session import PROCESSES as PILOTS
@@ -43,9 +45,7 @@ from corral.local.servers import wait
 from corral.local.servers.encrypting_client import ENCRYPTION_ON, EncryptingPerson
 from corral.local.servers.matrix_client import unless_down
 from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Options, ghost_of
-from corral.local.stack.cowboy import Deployment
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
-from corral.local.stack.plan import SECRET_WORD
 from corral.local.stack.topology import passable_base
 
 AGENT: Final = "scout"

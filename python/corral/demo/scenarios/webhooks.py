@@ -14,10 +14,10 @@ from corral.bridge.ids import Stage
 from corral.bridge.matrix.messages import OUR_ID, PLACEHOLDER
 from corral.bridge.webhooks.deliveries import load_hook
 from corral.demo.checker.mentions import Delivery
+from corral.demo.plan import SECRET_WORD
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
 from corral.local.stack.bridge import SERVER_NAME, BridgeStack
-from corral.local.stack.plan import SECRET_WORD
 
 NAME: Final = "builds"  # also of its room
 DELIVERIES: Final = 4

@@ -19,7 +19,7 @@ from corral.cowboy.config import Runner, SourceConfig
 from corral.local.config.paths import locate, locate_files
 from corral.local.stack import own_agent
 from corral.local.stack.own_agent import OwnAgent
-from corral.local.stack.topology import load_rendered
+from corral.local.stack.topology import render_source
 
 
 class LocalKeys(BaseModel):
@@ -74,8 +74,8 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
         runner["working_directory"] = directory
     strictjson.parse(RUNNERS[runner["kind"]], _to_json(runner))
     source = _select(table, SOURCE_KEYS)
-    template = load_rendered()["agents"]["scout"]["sources_json"]["sources"]["a2a"]
-    strictjson.parse(SourceConfig, _to_json(template | source | {"runner": runner}))
+    defaults = render_source("agent", "a2a")
+    strictjson.parse(SourceConfig, _to_json(defaults | source | {"runner": runner}))
     env_files = [locate(file, folder) for file in local.env_files]
     return OwnAgent(runner, directory, list(local.env), env_files, source=source)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.cowboy.config import parse_sources
-from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, AgentStack, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.operator_env import leave_only, operator_variables
 from corral.local.stack.own_agent import OwnAgent
@@ -43,7 +43,7 @@ class GatewaySide:
             agents=self.own_agents,
             settings=IDLE_REDIS,
         )
-        self.deployment = Deployment(options)
+        self.deployment = AgentStack(options)
         self.deployment.keep = True
         first, *others = self.deployment.agents
         leave_only(first, self.deployment.topology, *others)

@@ -1,7 +1,6 @@
 """A local deployment of Redis and one agent's daemon and runner, under a supervisor."""
 
 import asyncio
-import copy
 import json
 import os
 import shlex
@@ -19,29 +18,25 @@ import redis.asyncio
 
 from corral.core.errors import UnavailableError
 from corral.core.redis.append_only import strip_trailing_zeros
-from corral.demo.checker.evidence import Policy, Seen
-from corral.demo.workload import Board, Reader, Sender
-from corral.local.servers import wait
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
 from corral.local.servers.redis_data import APPEND_ONLY, choose_server
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.own_agent import OwnAgent
-from corral.local.stack.plan import SECRET_WORD
 from corral.local.stack.topology import (
+    AGENT_PROGRAM,
+    BUILT_IN,
     IMPORT_ROOT,
-    TEMPLATE,
+    OWN_SOURCES,
     Rendered,
     SourcesEdit,
     Topology,
-    add_agent,
     base_environment,
-    load_rendered,
     private_base,
+    render,
 )
 
 REDIS, DAEMON, RUNNER = "redis", "daemon", "runner"
-AGENT_PROGRAM = "corral-demo-agent"
 CONTROL_TIMEOUT_S = 5.0
 CONTROL_ANSWER_MAX_BYTES = 4 * 1024 * 1024
 
@@ -67,8 +62,14 @@ class Options:
     base: Path | None = None
     through: str | None = None  # a socket in `base` through which the daemon reaches Redis
     sweep: bool = True  # on exit, kill processes with `base` in their environment
-    own: OwnAgent | None = None  # replaces the demo's program
+    own: OwnAgent | None = None  # replaces the built-in program
     agents: Mapping[str, OwnAgent] = field(default_factory=dict)  # all that run, instead of `own`
+
+
+def _list_sources(options: Options) -> Rendered:
+    """Return each agent's sources. The user's `scout` keeps those of the built-in one."""
+    own = {name: BUILT_IN[name] if name == "scout" else OWN_SOURCES for name in options.agents}
+    return own if own and not options.others else {**BUILT_IN, **own}
 
 
 def plain_launch(agent: str) -> Launch:
@@ -77,14 +78,14 @@ def plain_launch(agent: str) -> Launch:
     return lambda name, _: [sys.executable, "-m", "corral.cowboy.main", verbs[name], agent]
 
 
-class Deployment:
+class AgentStack:
     """Creates a private directory, and starts, supervises and stops the processes in it.
 
     Use it as an async context manager. Entering starts only Redis. Leaving stops all processes, and
     removes the directory unless `keep` is set.
     """
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, in_flight: Callable[[], int] = lambda: 0) -> None:
         self.options = options
         self.agent = options.agent
         self.base = options.base or private_base()
@@ -92,10 +93,7 @@ class Deployment:
         self.effects_file = self.base / "effects.jsonl"
         self.own_agents = dict(options.agents or ({self.agent: options.own} if options.own else {}))
         self.agents = list(self.own_agents) or [self.agent]
-        rendered = copy.deepcopy(dict(options.rendered or load_rendered()))
-        for name in options.agents:
-            if name != TEMPLATE:
-                add_agent(rendered, name)
+        rendered = options.rendered or render(_list_sources(options))
         edits: dict[str, SourcesEdit] = {
             name: partial(edit, self.base) for name, edit in options.others.items()
         }
@@ -109,8 +107,7 @@ class Deployment:
             settings={**self.topology.redis_settings, **options.settings},
             socket=self.topology.redis_socket,
         )
-        self.board = Board()
-        self.supervisor = Supervisor(self.base, in_flight=self.board.in_flight)
+        self.supervisor = Supervisor(self.base, in_flight=in_flight)
         make = options.launch
         self._add_services(make(self.base) if make is not None else plain_launch(self.agent))
         self._admin: redis.asyncio.Redis | None = None
@@ -226,33 +223,6 @@ class Deployment:
         services = self.supervisor.services
         return not services[DAEMON].running and not services[RUNNER].running
 
-    # ------------------------------------------------------------ clients
-
-    def sender(self, source: str) -> Sender:
-        """A client with the source's identity that sends and records."""
-        return Sender(
-            self.topology,
-            self.agent,
-            source,
-            self.board,
-            protocol=self.options.protocol,
-            down=self.down,
-        )
-
-    def reader(
-        self, source: str, *, trim: bool = False, on_seen: Callable[[Seen], None] = lambda _: None
-    ) -> Reader:
-        """Return a client that reads and records the source's outbox under its identity."""
-        return Reader(
-            self.topology,
-            self.agent,
-            source,
-            self.board,
-            protocol=self.options.protocol,
-            trim=trim,
-            on_seen=on_seen,
-        )
-
     # ------------------------------------------------------------ readiness
 
     async def _redis_ready(self) -> bool:
@@ -330,55 +300,12 @@ class Deployment:
         sources: dict[str, dict[str, Any]] = self.topology.sources[self.agent]["sources"]
         return sources
 
-    def policies(self) -> dict[str, Policy]:
-        return {
-            name: Policy(
-                ack=source["ack"],
-                on_interrupt=source["on_interrupt"],
-                runner=source["runner"]["kind"],
-                dispatch_attempts_max=source.get("dispatch_attempts_max", 3),
-            )
-            for name, source in self.sources.items()
-        }
-
     def processes_left(self) -> list[str]:
         """List the processes that outlived the daemon and runner."""
         services = self.supervisor.services.values()
         ours = {service.process.pid for service in services if service.process is not None}
         commands = left_behind(str(self.base))
         return [f"{pid} {command}" for pid, command in commands.items() if pid not in ours]
-
-    def words_in_logs(self) -> list[str]:
-        """Log files that contain content of a message or a secret."""
-        words = [SECRET_WORD, *self.topology.secret_words(), self.server.admin.password]
-        needles = [word.encode() for word in words]
-        leaks = []
-        for path in sorted(self.supervisor.logs.iterdir()):
-            data = path.read_bytes()
-            leaks += [f"{path.name}: {index}" for index, n in enumerate(needles) if n in data]
-        return leaks
-
-    async def until_quiet(self, timeout_s: float, *, awaiting: bool = True) -> bool:
-        """Wait until all replies have arrived and nothing is pending. Return False on timeout."""
-
-        async def quiet() -> bool:
-            if awaiting and self.board.waiting:
-                return False
-            with suppress(redis.RedisError, OSError):
-                for name in self.sources:
-                    pending, lag, markers = await self.state_of(name)
-                    # Under `ack = reply`, a held turn's entry stays pending until it ends.
-                    waits = self.board.held(name) if self.sources[name]["ack"] == "reply" else 0
-                    if pending > waits or lag or markers:
-                        return False
-                running = self.supervisor.services[DAEMON].running
-                return not running or await self.no_open_turns(self.agent)
-            return False
-
-        try:
-            return await wait.until_async(quiet, timeout_s, "all services to become idle")
-        except wait.WaitTimeoutError:
-            return False
 
     async def no_open_turns(self, agent: str) -> bool:
         """Whether the daemon reports no open turns but held ones. False if it is down."""

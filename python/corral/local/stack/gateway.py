@@ -15,7 +15,7 @@ from corral.cowboy.config import parse_sources
 from corral.local.servers import config_files
 from corral.local.servers.redis import check_socket_path, write_private
 from corral.local.servers.supervisor import Service
-from corral.local.stack.cowboy import Deployment
+from corral.local.stack.cowboy import AgentStack
 from corral.local.stack.topology import base_environment
 
 GATEWAY: Final = "gateway"
@@ -31,7 +31,7 @@ class Front:
 
     def __init__(
         self,
-        deployment: Deployment,
+        deployment: AgentStack,
         base: Path,
         agents: Mapping[str, str],
         settings: Mapping[str, Any] | None = None,
@@ -47,7 +47,7 @@ class Front:
         self.config_file = self.folder / "gateway.json"
         config_files.write(self.config_file, self._config(deployment) | dict(settings or {}))
 
-    def _config(self, deployment: Deployment) -> dict[str, Any]:
+    def _config(self, deployment: AgentStack) -> dict[str, Any]:
         topology = deployment.topology
         agents: dict[str, dict[str, Any]] = {}
         for agent, description in self.agents.items():

@@ -6,13 +6,13 @@ from pathlib import Path
 
 from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
-from corral.local.stack.cowboy import Deployment
+from corral.local.stack.cowboy import AgentStack
 from corral.local.stack.topology import Topology
 
 OPERATOR = "operator"
 
 
-def operator_variables(deployment: Deployment) -> dict[str, str]:
+def operator_variables(deployment: AgentStack) -> dict[str, str]:
     """The environment for `cowboy`'s operator commands. It holds no secret."""
     topology = deployment.topology
     credential = topology.rendered["identities"][OPERATOR]["credential"]
@@ -26,7 +26,7 @@ def operator_variables(deployment: Deployment) -> dict[str, str]:
     }
 
 
-def write_environment(deployment: Deployment) -> Path:
+def write_environment(deployment: AgentStack) -> Path:
     """Write the operator's environment, without secrets, to source before `./corral cowboy`."""
     return write_exports(deployment.base / "env", operator_variables(deployment))
 

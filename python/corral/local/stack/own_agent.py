@@ -70,7 +70,7 @@ class OwnAgent:
         return {name: os.environ[name] for name in INHERITED if name in os.environ} | variables
 
     def configure(self, sources: dict[str, Any]) -> None:
-        """Replace the demo's program in a sources.json."""
+        """Replace the built-in program in a sources.json."""
         for source in sources["sources"].values():
             if source["runner"]["kind"] == "exec":
                 source["runner"] = dict(self.runner)

@@ -1,8 +1,8 @@
 """Write a rendered topology into a private directory.
 
-The input comes from `modules/lib` (`examples/demo.json`): ACL lines with credential placeholders,
-each agent's `sources.json`, sockets and identities. This module fills in generated secrets and
-makes paths absolute. It never changes the ACL's permissions.
+The input comes from `modules/lib`: ACL lines with credential placeholders, each agent's
+`sources.json`, sockets and identities. `topology.json` is its rendering of one agent with one
+source. This module fills in names, secrets and paths. It never changes the ACL's permissions.
 """
 
 import copy
@@ -16,6 +16,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote
@@ -30,13 +31,31 @@ Rendered = Mapping[str, Any]
 SourcesEdit = Callable[[dict[str, Any]], None]
 SECRET = re.compile(r"[0-9a-f]{48}")
 PLACEHOLDER = re.compile(r"@([a-z0-9.-]+)@")
-TEMPLATE = "scout"
 IMPORT_ROOT = Path(corral.__file__).parents[1]
+AGENT_PROGRAM = "corral-demo-agent"
+_SCRIPTED = {"command": [AGENT_PROGRAM], "kind": "exec", "turn_timeout_s": 120}
+_SESSION = {"kind": "tamq", "repo": "helm", "socket": "/run/tamq/pilot/tamq.sock"}
+OWN_SOURCES: Rendered = {"a2a": {"runner": _SCRIPTED}}  # the agent's runner replaces this one
+# The choices of `corral up --agent`, for a user who has no agent yet.
+BUILT_IN: Rendered = {
+    "pilot": {"a2a": {"on_interrupt": "resume", "runner": _SESSION | {"turn_timeout_s": 120}}},
+    "scout": {
+        **OWN_SOURCES,
+        "chat": {
+            "ack": "reply",
+            "on_interrupt": "resume",
+            "runner": _SCRIPTED | {"output": "text"},
+        },
+        "echo": {},
+    },
+    "smith": {"echo": {}},
+}
 
 
 def load_rendered(path: Path | None = None) -> dict[str, Any]:
-    """Read the rendered topology at `path`, by default the demo's."""
-    path = path or Path(__file__).parents[1] / "demo.json"
+    """Read the rendered topology at `path`, or render that of the built-in agents."""
+    if path is None:
+        return render(BUILT_IN)
     if not path.is_file():
         raise ConfigError(
             f"no rendered topology at {path}", hint="render examples/demo.nix with nix-instantiate"
@@ -45,24 +64,30 @@ def load_rendered(path: Path | None = None) -> dict[str, Any]:
     return loaded
 
 
-def add_agent(rendered: dict[str, Any], name: str) -> None:
-    """Add an agent with the source `a2a`. It is a copy of the demo's `scout`, ACL included."""
-    identities = (f"agent-{TEMPLATE}", f"source.{TEMPLATE}.a2a")
-    credentials = [rendered["identities"][identity]["credential"] for identity in identities]
-    template = {
-        "agents": {TEMPLATE: rendered["agents"][TEMPLATE]},
-        "identities": {key: rendered["identities"][key] for key in identities},
-        "credentials": {key: rendered["credentials"][key] for key in credentials},
-        "acl": [line for line in rendered["redis"]["acl"] if line.split()[1] in identities],
-    }
-    added = json.loads(json.dumps(template).replace(TEMPLATE, name))
-    sources = added["agents"][name]["sources_json"]
-    sources["sources"] = {"a2a": sources["sources"]["a2a"]}
-    # The demo may have an agent of this name.
-    kept = [line for line in rendered["redis"]["acl"] if line.split()[1] not in added["identities"]]
-    rendered["redis"]["acl"] = kept + added.pop("acl")
-    for key, entries in added.items():
-        rendered[key] |= entries
+def render(agents: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+    """Return what Nix renders for these agents. Each maps its sources to their settings."""
+    parts = [_fill_template(agent, source) for agent in agents for source in agents[agent]]
+    rendered = parts[0]
+    for part in parts:
+        for key in ("agents", "identities", "credentials"):
+            rendered[key] |= part[key]
+    for agent, sources in agents.items():
+        rendered["agents"][agent]["sources_json"]["sources"] = {
+            name: render_source(agent, name) | settings for name, settings in sources.items()
+        }
+    by_role = zip(*(part["redis"]["acl"] for part in parts), strict=True)
+    rendered["redis"]["acl"] = list(dict.fromkeys(chain.from_iterable(by_role)))
+    # An edited sources.json is reported as outdated when the generated text changes.
+    return dict(json.loads(json.dumps(rendered, sort_keys=True)))
+
+
+def render_source(agent: str, source: str) -> dict[str, Any]:
+    return dict(_fill_template(agent, source)["agents"][agent]["sources_json"]["sources"][source])
+
+
+def _fill_template(agent: str, source: str) -> Any:
+    text = Path(__file__).with_suffix(".json").read_text(encoding="utf-8")
+    return json.loads(text.replace("the-source", source).replace("the-agent", agent))
 
 
 def private_base(prefix: str = "corral-") -> Path:

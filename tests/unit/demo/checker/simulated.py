@@ -15,7 +15,7 @@ from corral.demo.checker.evidence import (
     sha,
 )
 from corral.demo.checker.rules import OUTCOME_OF_ACTION, REPLIES
-from corral.local.stack.plan import Mix, Planned, Planner
+from corral.demo.plan import Mix, Planned, Planner
 
 T0_MS = 1_700_000_000_000
 SOURCES = {
