@@ -5,7 +5,6 @@ The directory keeps accounts, rooms, jobs and tasks for the next start.
 
 import argparse
 import asyncio
-import os
 import shlex
 import sys
 from collections.abc import Callable, Sequence
@@ -13,7 +12,7 @@ from pathlib import Path
 
 from corral.core.errors import CorralError
 from corral.local import account_up, hints, up_options
-from corral.local.config import file
+from corral.local.config import file, last_start
 from corral.local.servers import ports
 from corral.local.servers.redis import write_private
 from corral.local.servers.supervisor import Supervisor
@@ -34,9 +33,6 @@ from corral.local.stack.lifecycle import run_until_interrupted
 from corral.local.stack.mode import EMBEDDED, Mode
 from corral.local.stack.resident import Resident
 
-IDLE_SETTINGS = {"catch_up_interval_s": 15}  # the stack's default suits tests, which kill Synapse
-REGISTRATION_CLOSED = "registration-closed"  # exists once the deployment has run as a service
-
 
 def parse(argv: Sequence[str]) -> Options:
     return options_from(up_options.parse(["--bridge", *argv]))
@@ -44,13 +40,11 @@ def parse(argv: Sequence[str]) -> Options:
 
 def options_from(given: argparse.Namespace) -> Options:
     configuration = getattr(given, "configuration", None) or file.configure_agent(given, given.own)
-    described, directory = configuration.description, given.dir
-    settings = {"merge_messages": _merges(directory), **IDLE_SETTINGS, **(described.bridge or {})}
-    is_closed = os.access(directory / REGISTRATION_CLOSED, os.F_OK)
-    synapse = ({"enable_registration": False} if is_closed else {}) | dict(described.synapse)
+    described = last_start.import_defaults(configuration.description, given.dir)
+    settings = dict(described.bridge or {})
     return Options(
-        directory,
-        described.synapse_database or file.find_synapse_database(directory),
+        given.dir,
+        described.synapse_database or "sqlite",
         settings,
         agents=None if AGENT_NAME in described.demo_agents else {},
         gateway=bool(described.agents) or agent_host.AGENT_NAME in described.demo_agents,
@@ -58,16 +52,10 @@ def options_from(given: argparse.Namespace) -> Options:
         a2a=settings["agents"][A2A_NAME] if A2A_NAME in described.remote_agents else {},
         own_agents=described.agents,
         gateway_settings=described.gateway,
-        synapse_settings=synapse,
+        synapse_settings=described.synapse,
         default_agent=described.default_agent,
         has_synapse=not described.accounts,
     )
-
-
-def _merges(directory: Path) -> bool:
-    """Merging is on for a new deployment. An existing one keeps its setting."""
-    config = file.read_generated(directory / "bridge.json")
-    return not config or bool(config.get("merge_messages"))
 
 
 def _default_agent(options: Options) -> str:
@@ -164,7 +152,7 @@ def run_given(given: argparse.Namespace, mode: Mode) -> int:
         given.configuration.store(save=given.save)
         account_up.store_passwords(passwords)
         if mode.is_service and not described.accounts:
-            write_private(given.dir / REGISTRATION_CLOSED, "")
+            write_private(given.dir / last_start.REGISTRATION_CLOSED, "")
         return options_from(given)
 
     return _run(given.dir, prepare, mode)

@@ -34,7 +34,7 @@ from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy import attachments
 from corral.local import hints, say_output
-from corral.local.config.accounts import list_last_accounts
+from corral.local.config.last_start import list_last_accounts
 from corral.local.lookup import find_service
 from corral.local.say_output import Output
 from corral.local.servers import wait

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from corral.core.times.recurrence import RecurrenceError, parse_when
 from corral.local import hints
-from corral.local.config import accounts
+from corral.local.config import accounts, flags
 from corral.local.config.description import SYNAPSE_DATABASES, needs_bridge
 from corral.local.config.file import ConfigFile, configure
 from corral.local.stack import location, own_agent
@@ -23,7 +23,7 @@ def parse(
     """Parse the options. The result also has `configuration`, and `own`: the agent `scout`."""
     end = argv.index("--") if "--" in argv else len(argv)
     parser, command = _parser(command_name), argv[end + 1 :]
-    given = parser.parse_args(own_agent.join_system_option(argv[:end]))
+    given = parser.parse_args(flags.join_system_option(argv[:end]))
     if end < len(argv) and not command:
         parser.error("expected a command after --")
     if set(command) <= set(PROCESSES):  # `up -- redis` names processes
@@ -51,7 +51,7 @@ def parse(
     if given.bridge and is_plain:
         parser.error("PROCESS, --agent and --server cannot be combined with --bridge or --account")
     _check_bridge_flags(parser, given)
-    if given.account and given.a2a and own_agent.names_program(given, command):
+    if given.account and given.a2a and flags.names_program(given, command):
         parser.error("--account is for one agent; give each its own account in corral.toml")
     given.configuration = configure(given, command, file)
     agents = given.configuration.description.agents
@@ -109,7 +109,7 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
     add("--save", action="store_true", help="write these options to the deployment's corral.toml")
     add("--check", action="store_true", help="validate and print the configuration, and exit")
     add("--service", action="store_true", help="print no secrets or replies; close registration")
-    own_agent.add_options(parser)
+    flags.add_options(parser)
     add = parser.add_argument_group("with Matrix").add_argument
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")
     add("--a2a", type=own_agent.http_url, metavar="URL", help="bridge to this A2A server")

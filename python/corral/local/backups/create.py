@@ -9,10 +9,10 @@ from corral.backup import archive, create
 from corral.backup.manifest import Manifest
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
-from corral.local.config import agents, description, file, toml_text
+from corral.local.config import agents, description, file, last_start, toml_text
 from corral.local.config.paths import locate_files
 from corral.local.config.toml_text import Tables
-from corral.local.stack import lifecycle, own_agent
+from corral.local.stack import lifecycle
 
 # Each start creates these again, or another part of the backup has them.
 TRANSIENT: Final = (
@@ -77,7 +77,7 @@ def _resolve_paths(config: file.ConfigFile, directory: Path) -> Tables:
     for key in tables.keys() & description.NAMED_TABLES:
         tables[key] = {name: locate_files(table, folder) for name, table in tables[key].items()}
     local = description.read_local_agents(config.tables, folder, directory)
-    if not tables and (saved := own_agent.load(directory)):  # release 0.3 is running
+    if not tables and (saved := last_start.import_agent(directory)):  # release 0.3 is running
         tables["agents"], local = {"scout": {}}, {"scout": saved}
     for name, agent in local.items():
         for_bridge = agents.read_bridge_settings(tables["agents"][name], folder)

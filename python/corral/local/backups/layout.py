@@ -11,8 +11,7 @@ from pydantic import BaseModel
 from corral import programs
 from corral.backup.paths import APPEND_ONLY, COWBOY, GATEWAY, REDIS, Host, Place
 from corral.backup.synapse import Synapse
-from corral.local.config.accounts import list_last_accounts
-from corral.local.config.file import find_synapse_database
+from corral.local.config.last_start import find_synapse_database, list_last_accounts
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 
 LAYOUT_FILE: Final = "layout.json"

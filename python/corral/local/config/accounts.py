@@ -2,7 +2,6 @@
 
 import argparse
 import copy
-import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,12 +10,11 @@ from urllib.parse import quote
 
 from corral.bridge.account_settings import USER_ID
 from corral.bridge.limits import AllowList
-from corral.core import files
 from corral.core.errors import ConfigError, UsageError
 from corral.local.config import agents
 from corral.local.config.toml_text import Tables
 from corral.local.stack import agent_host, own_agent
-from corral.local.stack.bridge import A2A_NAME, SYNAPSE
+from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.bridge import AGENT_NAME as ECHO
 
 PASSWORD: Final = "account_password_file"  # noqa: S105
@@ -62,12 +60,6 @@ def list_accounts(tables: Mapping[str, Any]) -> dict[str, str]:
         for name, entry in (entries.items() if isinstance(entries, Mapping) else ())
         if isinstance(entry, Mapping) and "account" in entry
     }
-
-
-def list_last_accounts(directory: Path) -> dict[str, str]:
-    """Return the accounts of the deployment's last start."""
-    path = directory / "bridge.json"
-    return list_accounts(files.read_config(path)) if os.access(path, os.F_OK) else {}
 
 
 def locate_typed_password(directory: Path, account: str) -> Path:
@@ -171,20 +163,6 @@ def remember(stored: Tables, tables: Tables) -> None:
         table.pop("replace_cross_signing", None)
         kept = table if name == A2A_NAME else _select(table, AGENT_KEYS)
         stored["agents"][name] = before.get(name, {}) | kept
-
-
-def check_folder(directory: Path, tables: Tables) -> None:
-    """The ledger's rooms and waiting replies belong to one kind of homeserver."""
-    has_accounts, hint = bool(list_accounts(tables)), "its data is unchanged; choose another --dir"
-    marks = (f"{SYNAPSE}/homeserver.json", "credentials")
-    if has_accounts and any(os.access(directory / mark, os.F_OK) for mark in marks):
-        raise ConfigError(f"{directory} holds a deployment without a Matrix account", hint=hint)
-    if not has_accounts and (last := list_last_accounts(directory)):
-        raise ConfigError(
-            f"{directory} holds the deployment of {', '.join(last.values())}, "
-            "and cannot run without an account",
-            hint=hint,
-        )
 
 
 def check_tables(tables: Tables) -> None:

@@ -7,6 +7,7 @@ source's, or the bridge's settings for the agent. A new field of those models ne
 import difflib
 import json
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, get_args
 
@@ -15,10 +16,10 @@ from pydantic import BaseModel, ConfigDict
 from corral.bridge.settings import AgentSettings
 from corral.core.errors import ConfigError
 from corral.cowboy import presets, strictjson
-from corral.cowboy.config import Runner, SourceConfig
+from corral.cowboy.config import McpServer, Runner, SourceConfig
 from corral.local.config.paths import locate, locate_files
 from corral.local.stack import own_agent
-from corral.local.stack.own_agent import OwnAgent
+from corral.local.stack.own_agent import Chat, OwnAgent
 from corral.local.stack.topology import render_source
 
 
@@ -34,6 +35,12 @@ class LocalKeys(BaseModel):
     working_directory: str | None = None
     env: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
+
+    @property
+    def chat(self) -> Chat | None:
+        if self.model_url and self.model:
+            return Chat(self.model_url, self.model, self.system or "")
+        return None
 
 
 RUNNERS: Final[Mapping[str, type[BaseModel]]] = {
@@ -77,7 +84,7 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
     defaults = render_source("agent", "a2a")
     strictjson.parse(SourceConfig, _to_json(defaults | source | {"runner": runner}))
     env_files = [locate(file, folder) for file in local.env_files]
-    return OwnAgent(runner, directory, list(local.env), env_files, source=source)
+    return OwnAgent(runner, directory, list(local.env), env_files, source=source, chat=local.chat)
 
 
 def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[str, Any]:
@@ -85,14 +92,13 @@ def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[
     if local.preset is not None:
         if local.preset not in presets.load():
             raise ConfigError(f"preset: must be one of {', '.join(sorted(presets.load()))}")
-        runner = _read_preset(local.preset)
+        runner = read_preset(local.preset)
     if local.model_url or local.model:
-        if not (local.model_url and local.model) or local.preset or "command" in given:
+        if not local.chat or local.preset or "command" in given:
             raise ConfigError("model_url: needs model, and neither command nor preset")
-        if problem := own_agent.find_url_problem(local.model_url):
+        if problem := own_agent.find_url_problem(local.chat.model_url):
             raise ConfigError(f"model_url: {problem}")
-        command = own_agent.build_chat_command(local.model_url, local.model)
-        runner["command"] = own_agent.set_system_prompt(command, local.system or "")
+        runner["command"] = local.chat.build_command()
     elif local.system is not None:
         raise ConfigError("system: needs model_url and model")
     if isinstance(given.get("environment"), dict):
@@ -118,10 +124,26 @@ def _locate_programs(runner: dict[str, Any], folder: Path) -> dict[str, Any]:
         runner["projects"] = {name: _locate_project(one, folder) for name, one in projects.items()}
     if isinstance(servers := runner.get("mcp_servers"), dict):
         runner["mcp_servers"] = {
-            name: own_agent.read_mcp_server(folder, f"mcp_servers.{name}", server)
+            name: read_mcp_server(folder, f"mcp_servers.{name}", server)
             for name, server in servers.items()
         }
     return runner
+
+
+def read_mcp_server(folder: Path, label: str, server: Any) -> dict[str, Any]:
+    """Validate a server, and make its paths absolute from `folder`. Errors begin with `label`."""
+    if isinstance(server, dict) and "/" in str(server.get("command")):
+        server = server | {"command": locate(str(server["command"]), folder)}
+    try:
+        checked = strictjson.parse(McpServer, json.dumps(server, default=str))
+    except ConfigError as error:
+        raise ConfigError(f"{label}: {error}") from None
+    settings = checked.model_dump(mode="json", exclude_unset=True)
+    for key in settings.keys() & {"env_files", "header_files"}:
+        settings[key] = {name: locate(path, folder) for name, path in settings[key].items()}
+    if checked.token_file:
+        settings["token_file"] = locate(checked.token_file, folder)
+    return settings
 
 
 def _locate_project(project: Any, folder: Path) -> Any:
@@ -136,19 +158,12 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
     table: dict[str, Any] = {}
     implied: dict[str, Any] = {"kind": "exec"}
     for name in presets.load():
-        preset = _read_preset(name)
+        preset = read_preset(name)
         if all(agent.runner.get(key) == value for key, value in preset.items()):
             table["preset"], implied = name, preset
-    match agent.runner.get("command"):
-        case [_, "-IS", _, "--url", url, "--model", model] as command if agent.is_chat:
-            table |= {"model_url": url, "model": model}
-            implied["command"] = command
-        case [_, "-IS", _, "--url", url, "--model", model, last] as command if (
-            agent.is_chat and last.startswith(own_agent.SYSTEM_OPTION)
-        ):
-            system = last.removeprefix(own_agent.SYSTEM_OPTION)
-            table |= {"model_url": url, "model": model, "system": system}
-            implied["command"] = command
+    if agent.chat:
+        table |= {key: value for key, value in asdict(agent.chat).items() if value}
+        implied["command"] = agent.runner["command"]
     table |= {key: value for key, value in agent.runner.items() if implied.get(key) != value}
     table["working_directory"] = agent.directory
     optional = {
@@ -159,7 +174,7 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
     return table | dict(agent.source) | {key: value for key, value in optional.items() if value}
 
 
-def _read_preset(name: str) -> dict[str, Any]:
+def read_preset(name: str) -> dict[str, Any]:
     return presets.load()[name].runner.model_dump(mode="json", exclude_unset=True)
 
 

@@ -26,6 +26,7 @@ TOP_KEYS: Final = ("demo", "synapse_database", *SERVICE_TABLES, *NAMED_TABLES)
 SYNAPSE_DATABASES: Final = ("sqlite", "postgres")
 USER: Final = f"@{PERSON}:{SERVER_NAME}"
 WORK_FOLDER: Final = "work"
+CATCH_UP_INTERVAL_S: Final = 15  # the stack's default suits tests, which kill Synapse
 
 BRIDGE_DEFAULTS: Final[Mapping[str, Any]] = {
     "order": "conversation",
@@ -132,7 +133,7 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
         local,
         default_agent,
         demo=tables.get("demo", False) or not names or (has_accounts and ECHO in declared),
-        bridge={"watched_disks": [str(directory)]}
+        bridge={"catch_up_interval_s": CATCH_UP_INTERVAL_S, "watched_disks": [str(directory)]}
         | _read_bridge_settings(tables, folder, default_agent),
         gateway=tables.get("gateway", {}),
         synapse=tables.get("synapse", {}),

@@ -13,18 +13,17 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
 from corral.core import files
 from corral.core.errors import ConfigError
-from corral.local.config import accounts, description, flags, toml_text
+from corral.local.config import accounts, description, flags, last_start, toml_text
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
 from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, own_agent
 from corral.local.stack.bridge import A2A_NAME
-from corral.local.stack.bridge import AGENT_NAME as ECHO
 from corral.local.stack.own_agent import OwnAgent
 
 FILE_NAME: Final = "corral.toml"
@@ -129,14 +128,14 @@ def configure(given: argparse.Namespace, command: Sequence[str], file: ConfigFil
         local = description.read_local_agents(tables, folder, given.dir)
     name = agent_host.AGENT_NAME
     if file.generated:
-        agent = own_agent.read_options(given, command, lambda: own_agent.load(given.dir))
+        agent = flags.read_options(given, command, lambda: last_start.import_agent(given.dir))
     else:
-        if local and name not in local and not own_agent.names_program(given, command):
+        if local and name not in local and not flags.names_program(given, command):
             name = next(iter(local))  # flags such as --env change the first agent
-        agent = own_agent.read_options(given, command, lambda: copy.deepcopy(local.get(name)))
+        agent = flags.read_options(given, command, lambda: copy.deepcopy(local.get(name)))
     if agent:
         flags.set_agent(tables, name, agent, local.get(name))
-    is_named = own_agent.names_program(given, command)
+    is_named = flags.names_program(given, command)
     return combine(given, file, tables, name if is_named else None)
 
 
@@ -145,14 +144,14 @@ def combine(
 ) -> Configuration:
     """`tables` already have the user's own agent. `agent` is its name, if the flags named it."""
     if file.generated and given.bridge:
-        tables |= _recall_tables(given.dir)
+        tables |= last_start.import_tables(given.dir)
     stored = copy.deepcopy(tables if file.generated else file.tables)
     agent = A2A_NAME if given.a2a else agent
     if given.bridge:
         stored.setdefault("bridge", {})
         flags.apply_bridge_flags(tables, given, agent)
     accounts.apply_flags(tables, given, agent, file.recall() if file.generated else None)
-    accounts.check_folder(given.dir, tables)
+    last_start.check_folder(given.dir, tables)
     has_accounts = bool(accounts.list_accounts(tables))
     if file.generated and has_accounts:
         accounts.remember(stored, tables)
@@ -177,26 +176,6 @@ def configure_agent(given: argparse.Namespace, agent: OwnAgent | None) -> Config
         flags.set_agent(tables, agent_host.AGENT_NAME, agent, None)
     file = ConfigFile(given.dir / FILE_NAME, {}, generated=True)
     return combine(argparse.Namespace(**vars(given) | {"bridge": True}), file, tables, None)
-
-
-def _recall_tables(directory: Path) -> Tables:
-    """A deployment keeps its demo agent, and Synapse its database."""
-    tables: Tables = {}
-    if ECHO in read_generated(directory / "bridge.json").get("agents", ()):
-        tables["demo"] = True
-    if find_synapse_database(directory) == "postgres":
-        tables["synapse_database"] = "postgres"
-    return tables | {"bridge": {}}
-
-
-def find_synapse_database(directory: Path) -> str:
-    database = read_generated(directory / "synapse/homeserver.json").get("database", {})
-    return "postgres" if database.get("name") == "psycopg2" else "sqlite"
-
-
-def read_generated(path: Path) -> dict[str, Any]:
-    """Read a service's configuration from an earlier start, if there was one."""
-    return files.read_config(path) if os.access(path, os.F_OK) else {}
 
 
 def _save(path: Path, tables: Tables) -> None:

@@ -1,0 +1,93 @@
+"""Import what earlier starts, of any release, left in a deployment's folder.
+
+No other module takes a setting from a generated file or a marker.
+"""
+
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from corral.core import files
+from corral.core.errors import ConfigError
+from corral.local.config.accounts import list_accounts
+from corral.local.config.description import Description
+from corral.local.config.toml_text import Tables
+from corral.local.stack.bridge import AGENT_NAME as ECHO
+from corral.local.stack.own_agent import FILE_NAME, SYSTEM_OPTION, Chat, OwnAgent
+
+BRIDGE_FILE: Final = "bridge.json"
+SYNAPSE_FILE: Final = "synapse/homeserver.json"
+REGISTRATION_CLOSED: Final = "registration-closed"  # exists once it has run as a service
+
+
+def import_agent(directory: Path) -> OwnAgent | None:
+    """Read `agent.json`, which a person or an earlier release may have changed or deleted."""
+    path = directory / FILE_NAME
+    if not os.access(path, os.F_OK):
+        return None
+    try:
+        agent = OwnAgent(**files.read_config(path), chat=None)
+        program = agent.runner["command"][0]
+    except (TypeError, LookupError):
+        raise ConfigError(f"{path} is damaged", hint="delete it, or name an agent") from None
+    if agent.runner.get("linked_files") == "offer":  # a preset, perhaps from before this setting
+        agent.runner.setdefault("shared_memory", False)
+    print(f"up: using the saved agent {program!r}; delete {path} to reset it", file=sys.stderr)
+    match agent.runner["command"]:  # earlier releases refuse a file with another key
+        case [_, "-IS", _, "--url", url, "--model", model, *rest] if agent.is_chat:
+            system = "".join(rest).removeprefix(SYSTEM_OPTION)
+            if rest in ([], [SYSTEM_OPTION + system]):
+                return agent.with_chat(Chat(url, model, system))
+    return agent
+
+
+def import_tables(directory: Path) -> Tables:
+    """A deployment keeps its demo agent, and Synapse its database."""
+    tables: Tables = {}
+    if ECHO in _read(directory / BRIDGE_FILE).get("agents", ()):
+        tables["demo"] = True
+    if find_synapse_database(directory) == "postgres":
+        tables["synapse_database"] = "postgres"
+    return tables | {"bridge": {}}
+
+
+def import_defaults(described: Description, directory: Path) -> Description:
+    """Fill in what the tables leave open. Only a new deployment starts to merge messages."""
+    bridge = _read(directory / BRIDGE_FILE)
+    merges = not bridge or bool(bridge.get("merge_messages"))
+    is_closed = os.access(directory / REGISTRATION_CLOSED, os.F_OK)
+    return replace(
+        described,
+        bridge={"merge_messages": merges, **(described.bridge or {})},
+        synapse=({"enable_registration": False} if is_closed else {}) | dict(described.synapse),
+        synapse_database=described.synapse_database or find_synapse_database(directory),
+    )
+
+
+def list_last_accounts(directory: Path) -> dict[str, str]:
+    return list_accounts(_read(directory / BRIDGE_FILE))
+
+
+def check_folder(directory: Path, tables: Tables) -> None:
+    """The ledger's rooms and waiting replies belong to one kind of homeserver."""
+    has_accounts, hint = bool(list_accounts(tables)), "its data is unchanged; choose another --dir"
+    marks = (SYNAPSE_FILE, "credentials")
+    if has_accounts and any(os.access(directory / mark, os.F_OK) for mark in marks):
+        raise ConfigError(f"{directory} holds a deployment without a Matrix account", hint=hint)
+    if not has_accounts and (last := list_last_accounts(directory)):
+        raise ConfigError(
+            f"{directory} holds the deployment of {', '.join(last.values())}, "
+            "and cannot run without an account",
+            hint=hint,
+        )
+
+
+def find_synapse_database(directory: Path) -> str:
+    database = _read(directory / SYNAPSE_FILE).get("database", {})
+    return "postgres" if database.get("name") == "psycopg2" else "sqlite"
+
+
+def _read(path: Path) -> dict[str, Any]:
+    return files.read_config(path) if os.access(path, os.F_OK) else {}
