@@ -1,9 +1,10 @@
-"""`corral up --account`: start the bridge on ordinary Matrix accounts, or say why it cannot."""
+"""`corral up --account`: check ordinary Matrix accounts before and after the bridge starts."""
 
 import asyncio
 import contextlib
 import getpass
 import json
+import math
 import os
 import sys
 import time
@@ -26,7 +27,7 @@ from corral.local.config import accounts
 from corral.local.config.description import Description
 from corral.local.servers import wait
 from corral.local.servers.redis import write_private
-from corral.local.stack.bridge import BRIDGE, START_TIMEOUT_S, BridgeStack
+from corral.local.stack.bridge import BRIDGE, BridgeStack
 
 RECORD_FILE: Final = "accounts.json"  # the accounts with which the deployment has been ready
 REQUEST_TIMEOUT_S: Final = 20.0
@@ -94,15 +95,14 @@ def _check_secret_file(path: Path | None) -> None:
     files.read_secret(path)
 
 
-async def start_bridge(stack: BridgeStack, *, is_service: bool) -> None:
-    """Start the bridge, and raise an error as soon as the homeserver refuses an account.
+async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_service: bool) -> None:
+    """Raise an error if the homeserver refused an account. `status` is from `watch_logins`.
 
     A service that has run before stays up instead. Its bridge then spaces out the logins, which
     restarts would not, and continues by itself when the problem is gone.
     """
     known = _read_record(stack)
     names = [agent.account for agent in stack.settings.agents.values()]
-    status = await _wait_for_verdict(stack)
     if (code := status.get("reason")) in ADVICE:
         is_fatal = not (is_service and set(names) & set(known))
         error = await _explain_refusal(stack, code, forget_password=is_fatal)
@@ -121,14 +121,16 @@ async def start_bridge(stack: BridgeStack, *, is_service: bool) -> None:
             _warn(f"{finding.text} ({finding.hint})")
 
 
-async def _wait_for_verdict(stack: BridgeStack) -> dict[str, Any]:
-    """Return the response of `/readyz` once the bridge is ready or an account is refused."""
+def watch_logins(stack: BridgeStack) -> dict[str, Any]:
+    """Let the bridge's start also end when an account is refused. The result follows `/readyz`."""
     status: dict[str, Any] = {}
-    working_s = time.monotonic()
+    working_s = math.inf
 
     async def is_decided() -> bool:
-        nonlocal status, working_s
-        status = await _fetch_json(f"{stack.url(BRIDGE)}/readyz")
+        nonlocal working_s
+        working_s = min(working_s, time.monotonic())
+        status.clear()
+        status.update(await _fetch_json(f"{stack.url(BRIDGE)}/readyz"))
         if status.get("reason") != "first_sync" or "sync_failing" not in status.get("warnings", ()):
             working_s = time.monotonic()
         elif time.monotonic() - working_s > FAILING_MAX_S:
@@ -139,7 +141,6 @@ async def _wait_for_verdict(stack: BridgeStack) -> dict[str, Any]:
         return bool(status.get("ready")) or status.get("reason") in ADVICE
 
     stack.supervisor.services[BRIDGE].ready = is_decided
-    await stack.supervisor.start(BRIDGE, timeout_s=START_TIMEOUT_S)
     return status
 
 

@@ -1,27 +1,23 @@
-"""`corral up`: run Redis and cowboy until Ctrl-C, and print replies as they arrive.
+"""`corral up`: turn a description into the parts of a deployment, and run them until Ctrl-C.
 
 The directory is kept, so a message sent while only Redis ran is answered at the next start.
 """
 
 import argparse
-import asyncio
-import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local import bridge_up, hints, up_options
-from corral.local.stack import own_agent
-from corral.local.stack.console import ConsoleSocket
+from corral.local import account_up, start, up_options
+from corral.local.config import file, last_start
+from corral.local.servers.redis import write_private
+from corral.local.stack import agent_host, bridge, own_agent
+from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.cowboy import REDIS, AgentStack, Options
-from corral.local.stack.crash_loops import run_watched
-from corral.local.stack.lifecycle import run_until_interrupted
 from corral.local.stack.mode import EMBEDDED, Mode
-from corral.local.stack.operator_env import leave_only, write_environment
-from corral.local.stack.outbox import OutboxReader
-from corral.local.stack.resident import Resident
+from corral.local.stack.operator_env import leave_only
 from corral.local.up_options import PROCESSES
 
 
@@ -48,8 +44,32 @@ def _settings(given: argparse.Namespace) -> Settings:
     return Settings(ordered, given.dir, given.agent, given.server, given.own, agents)
 
 
+def options_from(given: argparse.Namespace) -> bridge.Options:
+    configuration = getattr(given, "configuration", None) or file.configure_agent(given, given.own)
+    described = last_start.import_defaults(configuration.description, given.dir)
+    settings = dict(described.bridge or {})
+    return bridge.Options(
+        given.dir,
+        described.synapse_database or "sqlite",
+        settings,
+        agents=None if bridge.AGENT_NAME in described.demo_agents else {},
+        gateway=bool(described.agents) or agent_host.AGENT_NAME in described.demo_agents,
+        own=described.agents.get(agent_host.AGENT_NAME),
+        a2a=settings["agents"][A2A_NAME] if A2A_NAME in described.remote_agents else {},
+        own_agents=described.agents,
+        gateway_settings=described.gateway,
+        synapse_settings=described.synapse,
+        default_agent=described.default_agent,
+        has_synapse=not described.accounts,
+    )
+
+
 async def up(settings: Settings, mode: Mode = EMBEDDED) -> None:
     """Run the processes until cancelled."""
+    await start.run_parts(_build_agents(settings), mode)
+
+
+def _build_agents(settings: Settings) -> start.Parts:
     # No sweep: the shell that sourced our `env` looks like a process of ours.
     deployment = AgentStack(
         Options(
@@ -66,85 +86,37 @@ async def up(settings: Settings, mode: Mode = EMBEDDED) -> None:
         own_agent.save(settings.own, settings.directory)
     first, *others = deployment.agents
     leave_only(first, deployment.topology, *others)
-    await run_watched(_serve(settings, deployment, mode), deployment.supervisor)
+    return start.Parts(settings.directory, first, deployment, settings.processes)
 
 
-async def _serve(settings: Settings, deployment: AgentStack, mode: Mode) -> None:
-    async with deployment:
-        environment = write_environment(deployment)
-        rest = [name for name in settings.processes if name != REDIS]
-        if rest:
-            await deployment.start(*deployment.name_processes(*rest))
-        directory, console = settings.directory, ConsoleSocket.open(settings.directory)
-        usage = _format_usage(deployment, environment, console.link)
-        greeting = mode.choose_greeting(directory, _summarise(settings, deployment), usage)
-        supervisors = [deployment.supervisor]
-        resident = Resident(directory, supervisors, console, deployment.agents[0], greeting)
-        try:
-            # A service prints no replies, so nothing here has to stay in memory.
-            await (mode.stay(resident) if mode.is_service else _show_replies(deployment, resident))
-        finally:
-            await deployment.stop()
-
-
-async def _show_replies(deployment: AgentStack, resident: Resident) -> None:
-    readers = [
-        OutboxReader(deployment.topology, agent, source)
-        for agent in deployment.agents
-        for source in deployment.topology.sources[agent]["sources"]
-    ]
-    try:
-        await asyncio.gather(EMBEDDED.stay(resident), *(reader.run() for reader in readers))
-    finally:
-        for reader in readers:
-            reader.stop()
-
-
-def _summarise(settings: Settings, deployment: AgentStack) -> str:
-    sources = deployment.topology.sources[deployment.agents[0]]["sources"]
-    return (
-        f"up: {' '.join(settings.processes)} ({deployment.server_kind}), "
-        f"agent {', '.join(deployment.agents)}, sources {' '.join(sources)}; "
-        f"logs in {deployment.supervisor.logs}"
-    )
-
-
-def _format_usage(deployment: AgentStack, environment: Path, console: str) -> str:
-    agent = deployment.agents[0]
-    sources = deployment.topology.sources[agent]["sources"]
-    quick = "echo" if "echo" in sources else next(iter(sources))
-    return (
-        f"Console: {console}\n"
-        "in another shell:\n"
-        f"  {hints.program()} say --dir {shlex.quote(str(deployment.base))} hello\n"
-        f"  source {shlex.quote(str(environment))}\n"
-        f"  {hints.program('cowboy')} send {agent} {quick} --content hello\n"
-        f"  {hints.program('cowboy')} status {agent}"
-    )
+def _build_parts(given: argparse.Namespace, passwords: Mapping[Path, str]) -> start.Parts:
+    """Write the files of the parts that the description names. The caller holds the lock."""
+    described = given.configuration.description
+    given.configuration.store(save=given.save)
+    account_up.store_passwords(passwords)
+    if described.bridge is None:
+        return _build_agents(_settings(given))
+    if given.service and not described.accounts:
+        write_private(given.dir / last_start.REGISTRATION_CLOSED, "")
+    return start.Parts.from_bridge(options_from(given))
 
 
 def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
     """With `owns_process`, a deployment that has started replaces the calling program."""
     try:
         given = up_options.parse(argv)
+        if given.check:
+            text = f"# {given.configuration.file.path}\n{given.configuration.text}"
+            sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
+            return 0
+        passwords = account_up.ask_passwords(given.configuration.description, given.dir)
     except SystemExit as error:
         return 64 if error.code else 0
     except CorralError as error:
         print(f"up: {error}", file=sys.stderr)
         return error.exit_code
-    if given.check:
-        text = f"# {given.configuration.file.path}\n{given.configuration.text}"
-        sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
-        return 0
     mode = Mode(owns_process, given.service)
-    if given.bridge:
-        return bridge_up.run_given(given, mode)
-
-    async def work() -> None:
-        given.configuration.store(save=given.save)
-        await up(_settings(given), mode)
-
-    return run_until_interrupted(given.dir, work, str(given.dir / "logs"))
+    return start.run_locked(given.dir, lambda: _build_parts(given, passwords), mode)
 
 
 def run_program(argv: Sequence[str]) -> int:

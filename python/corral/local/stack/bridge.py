@@ -32,6 +32,7 @@ from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.redis import write_private
 from corral.local.servers.supervisor import Service, Supervisor
 from corral.local.servers.synapse import Synapse
+from corral.local.stack import agent_host
 from corral.local.stack.agent_host import GatewaySide
 from corral.local.stack.gateway import responds
 from corral.local.stack.operator_env import write_exports
@@ -84,6 +85,11 @@ class Options:
     synapse_settings: Mapping[str, Any] = field(default_factory=dict)
     default_agent: str = ""
     has_synapse: bool = True
+
+    def choose_default_agent(self) -> str:
+        if self.default_agent:
+            return self.default_agent
+        return A2A_NAME if self.a2a else agent_host.AGENT_NAME if self.own else AGENT_NAME
 
 
 class BridgeStack:

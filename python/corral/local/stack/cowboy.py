@@ -37,6 +37,7 @@ from corral.local.stack.topology import (
 )
 
 REDIS, DAEMON, RUNNER = "redis", "daemon", "runner"
+READY_TIMEOUT_S = 30.0
 CONTROL_TIMEOUT_S = 5.0
 CONTROL_ANSWER_MAX_BYTES = 4 * 1024 * 1024
 
@@ -145,8 +146,10 @@ class AgentStack:
         return "" if agent == self.agent else f"{agent}-"
 
     def name_processes(self, *kinds: str) -> list[str]:
-        """Return the names of all agents' processes of these kinds, `runner` or `daemon`."""
-        return [self._prefix(agent) + kind for kind in kinds for agent in self.agents]
+        """Return the processes of these kinds. Each agent has its own runner and daemon."""
+        own = [kind for kind in kinds if kind in (RUNNER, DAEMON)]
+        shared = [kind for kind in kinds if kind not in own]
+        return [self._prefix(agent) + kind for kind in own for agent in self.agents] + shared
 
     def _run_as_user(self, runner: Service, agent: str, own: OwnAgent) -> None:
         """Give the runner the user's environment and directory, which its runs inherit.
@@ -209,7 +212,7 @@ class AgentStack:
         if not self.keep:
             self.topology.remove()
 
-    async def start(self, *names: str, timeout_s: float = 30.0) -> None:
+    async def start(self, *names: str, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Starts processes, by default runner and daemon, and waits until they are ready."""
         chosen = names or self.name_processes(RUNNER, DAEMON)
         await self.supervisor.start(*chosen, timeout_s=timeout_s)

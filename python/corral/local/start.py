@@ -1,0 +1,195 @@
+"""Start the parts of a deployment in order, print how to use them, and stop them at the end."""
+
+import asyncio
+import shlex
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from corral.local import account_up, hints
+from corral.local.servers import ports
+from corral.local.servers.supervisor import Supervisor
+from corral.local.stack import agent_host, trial_room
+from corral.local.stack.bridge import (
+    PERSON,
+    POSTGRES,
+    START_TIMEOUT_S,
+    BridgeStack,
+    Options,
+)
+from corral.local.stack.console import ConsoleSocket
+from corral.local.stack.cowboy import READY_TIMEOUT_S, REDIS, AgentStack
+from corral.local.stack.crash_loops import run_watched
+from corral.local.stack.lifecycle import run_until_interrupted
+from corral.local.stack.mode import EMBEDDED, Mode
+from corral.local.stack.operator_env import write_environment
+from corral.local.stack.outbox import OutboxReader
+from corral.local.stack.resident import Resident
+
+
+@dataclass(frozen=True)
+class Parts:
+    """Agents that run here, a bridge, or both. `processes` are the kinds that the agents need."""
+
+    directory: Path
+    default_agent: str
+    agents: AgentStack | None
+    processes: Sequence[str]
+    bridge: BridgeStack | None = None
+
+    @classmethod
+    def from_bridge(cls, options: Options) -> Self:
+        stack = BridgeStack(options)
+        agents = stack.side.deployment if stack.side else None
+        return cls(stack.base, options.choose_default_agent(), agents, agent_host.PROCESSES, stack)
+
+    @property
+    def supervisors(self) -> list[Supervisor]:
+        return [part.supervisor for part in (self.bridge, self.agents) if part]
+
+
+def run_locked(directory: Path, prepare: Callable[[], Parts], mode: Mode) -> int:
+    """`prepare` is called once the directory is locked. Return the exit status."""
+
+    async def work() -> None:
+        parts = prepare()
+        if parts.bridge:
+            directory.chmod(0o711)  # PostgreSQL may run as another user
+        await run_parts(parts, mode)
+
+    return run_until_interrupted(directory, work, str(directory / "logs"))
+
+
+async def run_parts(parts: Parts, mode: Mode) -> None:
+    """Run until cancelled."""
+    async with AsyncExitStack() as stops:
+        if parts.bridge:
+            stops.push_async_exit(parts.bridge)  # it stops its agents too
+        elif parts.agents:
+            stops.push_async_exit(parts.agents)
+            stops.push_async_callback(parts.agents.stop)
+        await run_watched(_serve(parts, mode), *parts.supervisors)
+
+
+async def _serve(parts: Parts, mode: Mode) -> None:
+    bridge = parts.bridge
+    agents = parts.agents
+    if bridge:
+        await _prepare_bridge(bridge)
+    if agents:
+        if bridge:
+            _print_starting(", ".join(parts.processes))
+        await agents.__aenter__()
+        if not bridge:  # which writes its own
+            write_environment(agents)
+        if kinds := [kind for kind in parts.processes if kind != REDIS]:
+            timeout_s = START_TIMEOUT_S if bridge else READY_TIMEOUT_S
+            await agents.start(*agents.name_processes(*kinds), timeout_s=timeout_s)
+    is_new = bridge is not None and await _start_bridge(bridge, mode)
+    console = ConsoleSocket.open(parts.directory)
+    summary = f"up: ready; logs in {parts.supervisors[0].logs}"
+    usage = f"Console: {console.link}"
+    if bridge:
+        usage = format_bridge_usage(bridge, usage, is_new=is_new)
+    elif agents:
+        summary = _summarise(agents, parts.processes)
+        usage = _format_usage(agents, usage)
+    greeting = mode.choose_greeting(parts.directory, summary, usage)
+    resident = Resident(parts.directory, parts.supervisors, console, parts.default_agent, greeting)
+    if agents and not bridge and not mode.is_service:
+        await _show_replies(agents, resident)
+    else:  # no replies are printed, so nothing here has to stay in memory
+        await mode.stay(resident)
+
+
+async def _prepare_bridge(stack: BridgeStack) -> None:
+    if not stack.options.has_synapse:
+        await account_up.check_first_start(stack)
+    for name in stack.processes:
+        if name != POSTGRES:
+            await ports.wait_until_free(stack.port(name), name)
+    await asyncio.to_thread(stack.postgres.prepare, durable=True)
+
+
+async def _start_bridge(stack: BridgeStack, mode: Mode) -> bool:
+    """Return whether the trial room's user is new."""
+    status = {} if stack.options.has_synapse else account_up.watch_logins(stack)
+    for name in stack.processes:
+        _print_starting(name)
+        await stack.start(name)
+    if stack.options.has_synapse:
+        return await trial_room.set_up(stack)
+    await account_up.check_logins(stack, status, is_service=mode.is_service)
+    return False
+
+
+def _print_starting(names: str) -> None:
+    print(f"up: starting {names} …", file=sys.stderr, flush=True)
+
+
+async def _show_replies(deployment: AgentStack, resident: Resident) -> None:
+    readers = [
+        OutboxReader(deployment.topology, agent, source)
+        for agent in deployment.agents
+        for source in deployment.topology.sources[agent]["sources"]
+    ]
+    try:
+        await asyncio.gather(EMBEDDED.stay(resident), *(reader.run() for reader in readers))
+    finally:
+        for reader in readers:
+            reader.stop()
+
+
+def _summarise(deployment: AgentStack, processes: Sequence[str]) -> str:
+    sources = deployment.topology.sources[deployment.agents[0]]["sources"]
+    return (
+        f"up: {' '.join(processes)} ({deployment.server_kind}), "
+        f"agent {', '.join(deployment.agents)}, sources {' '.join(sources)}; "
+        f"logs in {deployment.supervisor.logs}"
+    )
+
+
+def _format_usage(deployment: AgentStack, console: str) -> str:
+    agent = deployment.agents[0]
+    sources = deployment.topology.sources[agent]["sources"]
+    quick = "echo" if "echo" in sources else next(iter(sources))
+    return (
+        f"{console}\n"
+        "in another shell:\n"
+        f"  {hints.program()} say --dir {shlex.quote(str(deployment.base))} hello\n"
+        f"  source {shlex.quote(str(deployment.base / 'env'))}\n"
+        f"  {hints.program('cowboy')} send {agent} {quick} --content hello\n"
+        f"  {hints.program('cowboy')} status {agent}"
+    )
+
+
+def _explain_trial(stack: BridgeStack, *, is_new: bool) -> list[str]:
+    password = stack.facts["password"] + ("" if is_new else " (unless you changed it)")
+    agent = stack.options.choose_default_agent()
+    mention = stack.settings.localpart(agent) if agent in stack.settings.agents else agent
+    return [
+        "Log in with any Matrix client:",
+        f"  homeserver {stack.homeserver.url}   user {PERSON}   password {password}",
+        f"  in the room 'Try the bridge', write: @{mention} hello",
+        f"  agents: {', '.join(stack.ghosts)}",
+        "Or, in another shell:",
+        f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello",
+    ]
+
+
+def format_bridge_usage(stack: BridgeStack, console: str, *, is_new: bool) -> str:
+    if stack.options.has_synapse:
+        lines = _explain_trial(stack, is_new=is_new)
+    else:
+        lines = account_up.explain_usage(stack.settings)
+    lines += [console] if console else []
+    for name, hook in stack.settings.webhooks.items():
+        url, secret = stack.webhook_url(name), shlex.quote(str(hook.secret_file))
+        how = f"{url}, signed for {hook.auth} with the secret in {secret}"
+        if hook.auth == "bearer":
+            how = f'curl {url} -H "Authorization: Bearer $(cat {secret})" -d hello'
+        lines.append(f"Webhook {name}:\n  {how}")
+    return "\n".join(lines)
