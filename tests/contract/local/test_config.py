@@ -1,10 +1,11 @@
 """`corral.toml`: what it accepts, how flags are saved to it, and deployments that it describes."""
 
+import re
 import shlex
 import tomllib
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from corral.core.errors import CorralError
@@ -161,6 +162,34 @@ def test_flags_change_a_persons_file_only_with_save_and_keep_its_comments(folder
 
 
 @pytest.mark.suite("quick")
+@pytest.mark.parametrize(
+    "text",
+    [
+        "# top\n\n[agents.scout] # mine\n# why\ncommand = ['rev'] # how\n\n# next\n[bridge]\n# end",
+        "[bridge]\nlease_s = 7 # slow\nunprompted_budget.cost = 1 # cheap\n",
+        "[agents.scout]\ncommand = ['cat']\nenv = [\n  'WORD', # a word\n]\n",
+        "[agents.a] # 1\ncommand = ['rev']\n[bridge] # 2\n[agents.b] # 3\ncommand = ['rev']\n",
+        "agents.a.command = ['rev'] # dotted\nbridge.lease_s = 7 # too\n",
+        "agents = { a = { command = ['rev'] } } # inline\nbridge = { lease_s = 7 }\n",
+        "[bridge.unprompted_budget] # only a child\ncost = 1\n",
+        "[agents.scout]\ncommand = ['rev'] # 1\n\n# 2\n[agents.scout.budget]\nruns = 1 # 3\n",
+        "# nothing yet",
+    ],
+)
+def test_save_keeps_the_comments_of_a_table_that_it_changes(folder, text):
+    file = folder / "c.toml"
+    file.write_text(text)
+    bridge = "--bridge --bridge-setting lease_s=9 --bridge-setting unprompted_budget.runs=5"
+    flags = f"{bridge} --synapse-database sqlite --webhook ci=Why? --env WORD --env PATH -- cat"
+    saved = start(f"--config c.toml --save {flags}").configuration
+    assert re.findall("#.*", file.read_text()) == re.findall("#.*", text)
+    again = start("--config c.toml").configuration
+    assert again.tables == saved.tables
+    assert again.description.default_agent == next(iter(saved.tables["agents"]))
+    assert not (folder / "c.toml.old").exists()
+
+
+@pytest.mark.suite("quick")
 def test_paths_are_relative_to_the_file(folder, monkeypatch):
     monkeypatch.setenv("HOME", str(folder))
     (folder / "etc").mkdir()
@@ -232,6 +261,7 @@ TABLES = st.dictionaries(st.text(), st.dictionaries(st.text(), VALUES, max_size=
 @pytest.mark.suite("ci")
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(TABLES, TABLES)
+@example({}, {"\x1b": {"": ["\x1b\\e\x7f", {"a": [{}]}]}})
 def test_written_toml_reads_back(old, new):
     text = toml_text.format_tables({"a": old}, ["a"])
     updated = toml_text.update_text(text, {"a": old | new}, ["a"])

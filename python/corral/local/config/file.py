@@ -8,6 +8,7 @@ remembers anyway: its last agent and account, and whether it has the demo agent.
 import argparse
 import copy
 import os
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -184,9 +185,9 @@ def _save(path: Path, tables: Tables) -> None:
     body = toml_text.update_text(old.removeprefix(HEADER), _order(tables), NAMED_TABLES)
     text = HEADER + body if is_new or old.startswith(HEADER) else body
     try:
-        if any("#" in line and line not in text for line in old.splitlines()):
+        if any(comment not in text for comment in re.findall(r"#.*", old)):
             write_private(Path(f"{path}.old"), old)
-            _note(f"comments in the changed tables are kept only in {path}.old")
+            _note(f"some comments are kept only in {path}.old")
         write_private(path.resolve(), text)
     except OSError as error:
         raise ConfigError(f"cannot write {path}: {error.strerror}") from None

@@ -1,74 +1,71 @@
-"""Write TOML, and update a person's file without rewriting the tables that stay the same."""
+"""Write TOML, and update a person's file without losing its comments or layout."""
 
-import json
 import re
 import tomllib
 from collections.abc import Collection, Mapping
-from typing import Any, Final
+from contextlib import suppress
+from typing import Any
+
+import tomlkit
+from tomlkit.exceptions import TOMLKitError
+from tomlkit.items import InlineTable, Table
 
 Tables = dict[str, Any]
-_BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
-# A table's header, with the comment lines directly above it.
-_SECTION_START: Final = re.compile(r"^(?:#.*\n)*\[", re.MULTILINE)
 
 
 def format_tables(tables: Mapping[str, Any], nested: Collection[str]) -> str:
     """Format a document. Each member of a table named in `nested` gets a header of its own."""
-    return "\n".join(_format_sections(tables, nested).values())
+    items = {key: _build(value, 2 if key in nested else 1) for key, value in tables.items()}
+    # tomlkit writes ESC as in TOML 1.1, which tomllib reads only from Python 3.15.
+    return re.sub(r"\\.", lambda pair: pair[0].replace("e", "u001b"), tomlkit.dumps(items))
 
 
 def update_text(text: str, tables: Mapping[str, Any], nested: Collection[str]) -> str:
-    """Return a document with the content `tables`. Its unchanged sections keep their text."""
-    sections = _format_sections(tables, nested)
-    starts = [match.start() for match in _SECTION_START.finditer(text)]
-    for start, end in zip([0, *starts], [*starts, len(text)], strict=True):
-        section = text[start:end].strip("\n") + "\n"
-        content = _parse(section)
-        for header, new in sections.items():
-            if content == _parse(new):
-                sections[header] = section
-    updated, plain = "\n".join(sections.values()), format_tables(tables, nested)
-    return updated if _parse(updated) == _parse(plain) else plain
+    """Return `text` with the content `tables`, or a new document if tomlkit cannot edit it."""
+    plain = format_tables(tables, nested)
+    wanted = tomllib.loads(plain)
+    for style in ((1, nested), (0, ())):  # no header fits among dotted keys
+        with suppress(TOMLKitError, ValueError):
+            document = tomlkit.parse(text)
+            _update(document, tomllib.loads(text), wanted, *style)
+            if tomllib.loads(updated := document.as_string()) == wanted:
+                return updated
+    return plain
 
 
-def _parse(text: str) -> Tables | None:
-    try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError:
-        return None
+def _update(
+    table: Any, old: Tables, new: Tables, levels: int, nested: Collection[str] = ()
+) -> None:
+    if isinstance(table, Table) and table.is_super_table():
+        table.trivia.comment = table.trivia.comment_ws = ""  # a copy of its first child's
+    body = table.value.body if isinstance(table, Table) else []
+    trailing = []  # comments after the last key describe the next table
+    while body and body[-1][0] is None:
+        trailing.append(body.pop())
+    for key in old.keys() - new.keys():
+        del table[key]
+    for key, value in new.items():
+        headers = 0 if isinstance(table, InlineTable) else levels + (key in nested)
+        match old.get(key), value:
+            case dict(before), dict():
+                _update(table[key], before, value, headers - 1)
+            case list(before), list() if value[: len(before)] == before:
+                table[key].extend(_build(value[len(before) :], 0))
+            case before, _ if before != value:
+                table[key] = _build(value, headers)
+    body.extend(reversed(trailing))
 
 
-def _format_sections(tables: Mapping[str, Any], nested: Collection[str]) -> dict[str, str]:
-    scalars = {key: value for key, value in tables.items() if not isinstance(value, dict)}
-    sections = {"": _format_pairs(scalars)} if scalars else {}
-    for key, table in tables.items():
-        if key in scalars:
-            continue
-        members = {_format_key(key): table}
-        if key in nested:
-            members = {f"{key}.{_format_key(name)}": member for name, member in table.items()}
-        for header, member in members.items():
-            sections[header] = f"[{header}]\n{_format_pairs(member)}"
-    return sections
-
-
-def _format_pairs(table: Mapping[str, Any]) -> str:
-    return "".join(f"{_format_pair(key, value)}\n" for key, value in table.items())
-
-
-def _format_pair(key: str, value: object) -> str:
-    return f"{_format_key(key)} = {_format_value(value)}"
-
-
-def _format_key(key: str) -> str:
-    return key if _BARE_KEY.fullmatch(key) else _format_value(key)
-
-
-def _format_value(value: object) -> str:
+def _build(value: Any, levels: int) -> Any:
+    """Tables get headers for this many levels, and are inline below. TOML has no null."""
     if isinstance(value, dict):
-        pairs = [_format_pair(key, item) for key, item in value.items() if item is not None]
-        return f"{{ {', '.join(pairs)} }}" if pairs else "{}"
+        table = tomlkit.table(levels > 1) if levels > 0 else tomlkit.inline_table()
+        table.update(
+            {key: _build(one, levels - 1) for key, one in value.items() if one is not None}
+        )
+        return table
     if isinstance(value, list | tuple):
-        return f"[{', '.join(map(_format_value, value))}]"
-    # JSON's strings and numbers are TOML's, except that TOML also escapes DEL.
-    return json.dumps(value, ensure_ascii=False, default=str).replace("\x7f", "\\u007f")
+        array = tomlkit.array()
+        array.extend(_build(one, 0) for one in value)
+        return array
+    return value
