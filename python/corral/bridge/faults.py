@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from datetime import datetime
 from typing import Any, Final
 
 from corral.bridge.connection import Connection
@@ -13,6 +14,7 @@ from corral.core.diagnosis import health
 from corral.core.diagnosis.findings import Finding, ok, warning
 from corral.core.diagnosis.listing import OVERDUE_MS, Query, State
 from corral.core.sqlfiles import load_sql
+from corral.core.times.recurrence import find_zone
 
 SQL: Final = load_sql("corral.bridge", "sql/faults.sql")
 HOST: Final = "host"  # the reporter of what `corral doctor` shows itself
@@ -49,6 +51,8 @@ async def check_health(database: Connection, settings: BridgeSettings) -> list[F
     """Return what `status` and `doctor` show."""
     reported = await check_reported(database, without={HOST})
     found = [*await find_faults(database, settings), *reported]
+    if outage := await database.fetchrow(SQL["recent_outage"]):
+        found.append(describe_outage(settings, **outage))
     if settings.operator:
         found.append(await _check_operator_room(database, settings.operator))
     return found
@@ -100,6 +104,19 @@ def describe_loss(hook: str, result: str) -> Finding:
     text = f"an authenticated request was refused: {result}"
     hint = "see a2a-bridge doctor, then redeliver it, unless the sender has retried"
     return warning(f"webhook {hook}", "webhook_refused", text, hint)
+
+
+def describe_outage(
+    settings: BridgeSettings, down_at: datetime, up_at: datetime, *, restarted: bool
+) -> Finding:
+    """The times are those of the checks before and after it."""
+    zone = find_zone(settings.time_zone)
+    start, end = (f"{at.astimezone(zone):%Y-%m-%d %H:%M:%S %Z}" for at in (down_at, up_at))
+    span = f"between {start} and {end} (up to {(up_at - down_at).total_seconds():.0f} s)"
+    hint = "look for the cause in the logs of that time, and run corral messages --attention"
+    if restarted:
+        return warning("bridge", "bridge_outage", f"it or its database was down {span}", hint)
+    return warning("database", "database_outage", f"the bridge could not use it {span}", hint)
 
 
 def _explain(job: Mapping[str, Any]) -> str:

@@ -20,6 +20,8 @@ from corral.bridge.a2a.target import Target as AgentTarget
 from corral.bridge.account.service import AccountIntake, locate_homeserver, record_accounts
 from corral.bridge.account.session import Account, open_accounts
 from corral.bridge.alerts.operator_room import OperatorRoom
+from corral.bridge.alerts.outages import Outages
+from corral.bridge.alerts.probes import Probes
 from corral.bridge.alerts.watch import AlertWatch
 from corral.bridge.appservice import server
 from corral.bridge.commands import AgentProfile
@@ -238,6 +240,7 @@ class Bridge:
             self.metrics, settings.budgets, settings.agents, settings.watched_disks
         )
         self.replica = Replica(self.target, self._on_role_change)
+        self._outages = Outages(settings)
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
         self._coordinator: Coordinator | None = None
@@ -312,6 +315,8 @@ class Bridge:
                 async with self._serve_webhooks(ledger, rooms, directory) as upkeep:
                     with contextlib.closing(activity):
                         await self._run_loops(stop, self._coordinator, intake, loops + upkeep)
+                if settings.operator:
+                    await self._outages.record_stop(ledger)
         finally:
             await agents.close()
             await admission.close()
@@ -356,18 +361,27 @@ class Bridge:
         scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set)
         return [lambda: schedules.run(active), lambda: scheduler.run(active, schedules.current)]
 
-    def _build_watchers(self, notices: RoomNotices) -> list[Loop]:
+    def _build_watchers(self, notices: RoomNotices, intake: server.Intake) -> list[Loop]:
         """Room names and alerts are kept by the process that accepts transactions."""
         settings, active = self.settings, self.replica.active
         matrix = notices.ledger, notices.client, notices.directory
         loops: list[Loop] = [lambda: RoomNames(*matrix).run(active)]
         if settings.operator:
             room = OperatorRoom(settings.operator, *matrix)
-            watch = AlertWatch(settings, notices.ledger, room, notices.wake.set)
+            probes = Probes(settings, self.target, *matrix, lambda: self._list_problems(intake))
+            watch = AlertWatch(
+                settings, notices.ledger, room, notices.wake.set, probes, self._outages
+            )
             loops.append(lambda: watch.run(active))
         elif settings.heartbeat_url:
             _log.warning("heartbeat_url is not requested without an operator")
         return loops
+
+    def _list_problems(self, intake: server.Intake) -> list[str]:
+        problems = list(intake.warnings())
+        if self._rejected_ghosts:
+            problems.append("ghost_not_ours")
+        return problems
 
     def _build_late_watcher(self, ledger: Ledger, agents: HttpAgents) -> Loop:
         settings, refusal = self.settings, self._access.access_refusal
@@ -421,7 +435,7 @@ class Bridge:
             loops += self._build_account_intake(ledger, intake, joining)
         else:
             loops += self._build_catch_up(rooms, intake, joining)
-        loops += self._build_scheduler(notices) + self._build_watchers(notices)
+        loops += self._build_scheduler(notices) + self._build_watchers(notices, intake)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
         return intake, loops

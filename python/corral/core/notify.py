@@ -9,7 +9,7 @@ import socket
 from collections.abc import Mapping
 from typing import Final, Self
 
-STATUS_MAX_CHARS: Final = 512
+STATUS_MAX_CHARS: Final = 1_000  # systemd drops a message of more than 4,096 bytes
 
 
 class Notifier:
@@ -36,6 +36,10 @@ class Notifier:
             pid = environ.get("WATCHDOG_PID") or str(os.getpid())
             interval_s = int(usec) / 2_000_000 if pid == str(os.getpid()) else None
         return cls(environ.get("NOTIFY_SOCKET") or None, watchdog_interval_s=interval_s)
+
+    @property
+    def is_enabled(self) -> bool:
+        return self._address is not None
 
     @property
     def watchdog_interval_s(self) -> float | None:

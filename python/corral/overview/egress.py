@@ -51,7 +51,16 @@ def check_egress(variables: Mapping[str, str], within_s: float) -> list[Line]:
         lines.append(_unchecked_line("firewall", "namespace's firewall"))
     else:
         lines += summarise_rejections(listing, allowances["options"])
-    lines += [host_service(**service) for service in allowances["services"]]
+    return lines + check_allowances()
+
+
+def check_allowances() -> list[Line]:
+    """Check the host services and the API keys, which needs no capability. Blocks."""
+    inventory = CONFIG / "allowances.json"
+    if not inventory.exists():
+        return []
+    allowances = json.loads(inventory.read_text(encoding="utf-8"))
+    lines = [host_service(**service) for service in allowances["services"]]
     return [*lines, *exposed_keys(allowances["key_files"])]
 
 
@@ -62,7 +71,9 @@ def summarise_denials(agent: str, log: str) -> Line:
         return Line("host", f"egress {agent}", "ok", "no denied requests in 24 hours")
     top = ", ".join(f"{host} ({count})" for host, count in counts.most_common(DENIALS_SHOWN_MAX))
     hint = f"to allow HTTPS to a host, add it to services.cowboy.agents.{agent}.egress.allowedHosts"
-    return Line("host", f"egress {agent}", "warn", f"denied in 24 hours: {top}", hint)
+    return Line(
+        "host", f"egress {agent}", "warn", f"denied in 24 hours: {top}", hint, "egress_denied"
+    )
 
 
 def summarise_rejections(listing: str, options: Mapping[str, str]) -> Iterator[Line]:
@@ -81,7 +92,7 @@ def summarise_rejections(listing: str, options: Mapping[str, str]) -> Iterator[L
         more = len(denied) - DENIALS_SHOWN_MAX
         text = f"denied in 24 hours: {shown}" + (f" and {more} more" if more > 0 else "")
         hint = "to allow a destination, add it to the agent's hostServices or egress.allowedHosts"
-        yield Line("host", f"firewall {_user_name(uid)}", "warn", text, hint)
+        yield Line("host", f"firewall {_user_name(uid)}", "warn", text, hint, "egress_denied")
 
 
 def host_service(name: str, address: str, port: int) -> Line:
@@ -91,7 +102,7 @@ def host_service(name: str, address: str, port: int) -> Line:
     except OSError as error:
         text = f"{address}:{port} is unreachable: {error.strerror or error}"
         hint = f"start the service, or correct services.cowboy.hostServices.{name}"
-        return Line("host", f"service {name}", "bad", text, hint)
+        return Line("host", f"service {name}", "bad", text, hint, "host_service_unreachable")
     return Line("host", f"service {name}", "ok", f"{address}:{port} accepts connections")
 
 
@@ -106,12 +117,19 @@ def exposed_keys(files: Sequence[str]) -> Iterator[Line]:
             continue  # The check of the secret files reports it.
         if reachable and (own.st_uid != 0 or own.st_mode & stat.S_IROTH):
             text = f"{name} is readable by users other than root, which may include agents"
-            yield Line("host", "API key", "bad", text, "give it the owner root and mode 0400")
+            yield Line(
+                "host",
+                "API key",
+                "bad",
+                text,
+                "give it the owner root and mode 0400",
+                "api_key_exposed",
+            )
 
 
 def _unchecked_line(check: str, source: str) -> Line:
     text = f"not checked: the {source} could not be read"
-    return Line("host", check, "warn", text, "run the command as root")
+    return Line("host", check, "warn", text, "run the command as root", "not_checked")
 
 
 def _user_name(uid: int) -> str:

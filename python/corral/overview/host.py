@@ -19,7 +19,7 @@ def check_secrets(variables: Mapping[str, str], _within_s: float) -> list[Line]:
         ]
     except OSError as error:
         text = f"not checked: {error.filename}: {error.strerror}"
-        return [Line("host", "secrets", "warn", text, "run the command as root")]
+        return [Line("host", "secrets", "warn", text, "run the command as root", "not_checked")]
 
 
 def stale_passwords(table: Path, acl: Path) -> Iterator[Line]:
@@ -30,11 +30,15 @@ def stale_passwords(table: Path, acl: Path) -> Iterator[Line]:
         try:
             digest = _sha256(read_secret(Path(file)).encode())
         except ConfigError as error:
-            yield Line("host", credential, "bad", error.message, "restore the file")
+            yield Line(
+                "host", credential, "bad", error.message, "restore the file", "secret_invalid"
+            )
             continue
         if digest not in users.get(credential.removeprefix("redis-"), ""):
             text = f"{file} differs from the password in the Redis ACL"
-            yield Line("host", credential, "bad", text, "systemctl start cowboy-rotate")
+            yield Line(
+                "host", credential, "bad", text, "systemctl start cowboy-rotate", "secret_stale"
+            )
 
 
 def stale_files(table: Path, stamps: Path) -> Iterator[Line]:
@@ -47,10 +51,10 @@ def stale_files(table: Path, stamps: Path) -> Iterator[Line]:
         # An environment file may always have been empty, and a credential may be a directory.
         if not file.exists() or (recorded and not content):
             text = f"{file} is missing or empty"
-            yield Line("host", unit, "bad", text, "restore the file")
+            yield Line("host", unit, "bad", text, "restore the file", "secret_missing")
         elif content and stamp.exists() and recorded != [_sha256(content)]:
             text = f"{file} changed after the unit loaded it"
-            yield Line("host", unit, "bad", text, "systemctl start corral-rotate")
+            yield Line("host", unit, "bad", text, "systemctl start corral-rotate", "secret_stale")
 
 
 def _read_rows(file: Path) -> list[str]:

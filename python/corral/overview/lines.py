@@ -5,7 +5,7 @@ Each line has a subject, a level (`ok`, `warn`, `bad`), its backlog and a sugges
 
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from corral.programs import Answer
@@ -26,6 +26,7 @@ class Line:
     level: Level
     text: str
     hint: str = ""
+    code: str = field(default="", compare=False)  # of a check of the host; see `fault_kinds`
 
     def as_dict(self) -> dict[str, str]:
         return {
@@ -37,7 +38,7 @@ class Line:
 def lines_of(service: str, answers: Sequence[Answer]) -> list[Line]:
     """Format one service's responses as table lines."""
     troubles = list(dict.fromkeys(answer.trouble for answer in answers if answer.data is None))
-    lines = [Line(service, "service", "bad", error) for error in troubles]
+    lines = [Line(service, "service", "bad", error, "", "no_response") for error in troubles]
     responses = {answer.key: answer.data for answer in answers if answer.data is not None}
     if "agents" in responses:
         lines += format_cowboy(responses["agents"])

@@ -243,7 +243,7 @@ def dismiss(
 def check_host(output: Output, within_s: float) -> None:
     """Report a NixOS host's faults to the operator.
 
-    A timer runs it. Failed units, restart loops and certificates become alerts of the bridge.
+    A timer runs it. Faults of units, agents and certificates become alerts of the bridge.
 
     \b
     Example:

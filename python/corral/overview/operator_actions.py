@@ -1,6 +1,7 @@
 """What `corral` changes through the bridge: dismissed requests, and faults for the operator."""
 
 import asyncio
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -8,9 +9,10 @@ from typing import Any, Final
 
 from corral import programs
 from corral.core.clock import wall_ms
+from corral.core.diagnosis.fault_kinds import find_kind
 from corral.core.diagnosis.listing import Query
 from corral.core.errors import UnavailableError, UsageError
-from corral.overview import dismissals, public, units
+from corral.overview import daemons, dismissals, egress, public, units
 from corral.overview.filters import parse_filters
 from corral.overview.lines import Line
 from corral.overview.messages import Messages
@@ -18,6 +20,7 @@ from corral.overview.readers import Readers
 from corral.overview.tracing import BRIDGE
 from corral.programs import Answer, Question
 
+RECHECK_S: Final = 20.0  # for a fault that can pass by itself
 NOTE: Final = "dismissed"
 DELIVERED_FAILURES: Final = ("run_failed", "task_failed")  # the bridge has nothing to resolve
 
@@ -63,12 +66,24 @@ def _find_request(listed: Sequence[dict[str, Any]], any_id: str) -> dict[str, An
 
 def find_host_faults(variables: Mapping[str, str], within_s: float) -> list[Line]:
     """Return the lasting faults among the doctor's checks of a NixOS host. Blocks."""
-    checked = units.check_units(variables, within_s)
-    failed = [one for one in checked if one.level != "ok" and one.text != units.RESTARTING]
-    sites = public.check_public(variables, within_s)
-    return failed + [
-        one for one in sites if one.what.startswith("certificate") and one.level != "ok"
+    first = _check_host(variables, within_s)
+    passing = {(one.what, one.code) for one in first if find_kind(one.code).must_last}
+    if not passing:
+        return first
+    time.sleep(RECHECK_S)
+    return [
+        one
+        for one in _check_host(variables, within_s)
+        if (one.what, one.code) in passing or not find_kind(one.code).must_last
     ]
+
+
+def _check_host(variables: Mapping[str, str], within_s: float) -> list[Line]:
+    lines = units.check_units(variables, within_s)
+    lines += daemons.check_daemons(variables, within_s)
+    lines += public.check_public(variables, within_s)
+    lines += egress.check_allowances()
+    return [one for one in lines if one.level != "ok" and not find_kind(one.code).reason]
 
 
 def report_faults(reporter: str, lines: Iterable[Line], variables: Mapping[str, str]) -> str:

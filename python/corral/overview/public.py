@@ -97,7 +97,7 @@ def check_servers(
             yield Line("public", unit, "ok", "is running")
         else:
             hint = f"see 'journalctl -eu {unit}'; then 'systemctl restart {unit}'"
-            yield Line("public", unit, "bad", f"is not running ({state})", hint)
+            yield Line("public", unit, "bad", f"is not running ({state})", hint, "server_stopped")
 
 
 def check_name(domain: str) -> Line:
@@ -106,7 +106,9 @@ def check_name(domain: str) -> Line:
         socket.getaddrinfo(domain, None)
     except OSError:
         hint = f"add an A or AAAA record, and check it with 'getent ahosts {domain}'"
-        return Line("public", f"DNS {domain}", "warn", "the name does not resolve", hint)
+        return Line(
+            "public", f"DNS {domain}", "warn", "the name does not resolve", hint, "name_unresolved"
+        )
     return Line("public", f"DNS {domain}", "ok", "the name resolves")
 
 
@@ -119,18 +121,18 @@ def check_certificate(site: Site, timeout_s: float) -> Line:
         # Phones may trust a private authority that this host does not know.
         level: Level = "bad" if site.acme_unit or error.verify_code == EXPIRED else "warn"
         text = f"is not trusted: {error.verify_message}"
-        return Line("public", what, level, text, site.renewal_hint)
+        return Line("public", what, level, text, site.renewal_hint, "certificate_invalid")
     except OSError as error:
         text = f"no TLS connection on port {site.port}: {error.strerror or error}"
         hint = "see 'journalctl -eu nginx'; then 'systemctl restart nginx'"
-        return Line("public", what, "bad", text, hint)
+        return Line("public", what, "bad", text, hint, "tls_unreachable")
 
     start_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
     end_s = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
     left_s = end_s - time.time()
     text = f"expires in {left_s / DAY_S:.0f} days"
     if left_s < (end_s - start_s) * EXPIRY_WARNING_SHARE:
-        return Line("public", what, "warn", text, site.renewal_hint)
+        return Line("public", what, "warn", text, site.renewal_hint, "certificate_expiring")
     return Line("public", what, "ok", text)
 
 
@@ -149,7 +151,9 @@ def check_client_api(site: Site, timeout_s: float) -> Iterator[Line]:
             connection.sock = site.connect(context, timeout_s)
             _request_value(connection, path, key)
         except (OSError, http.client.HTTPException) as error:
-            yield Line("public", path, "bad", f"the request failed: {error}", hint)
+            yield Line(
+                "public", path, "bad", f"the request failed: {error}", hint, "client_api_failing"
+            )
         else:
             yield Line("public", path, "ok", "responds")
 
@@ -162,7 +166,9 @@ def check_delegation(server_name: str, domain: str, timeout_s: float) -> Line:
         _request_value(connection, DISCOVERY, "m.homeserver")
     except (OSError, http.client.HTTPException) as error:
         hint = f"forward that path to {domain}, or have users enter {domain} as their homeserver"
-        return Line("public", what, "warn", f"the request failed: {error}", hint)
+        return Line(
+            "public", what, "warn", f"the request failed: {error}", hint, "delegation_failing"
+        )
     return Line("public", what, "ok", "responds")
 
 

@@ -12,7 +12,7 @@ from corral.overview.restart_loops import find_looping
 
 OURS: Final = ("corral-*", "cowboy-*", "redis-cowboy.*", "tamq-*", "a2a-bridge*", "a2a-gateway*")
 LIST: Final = ("systemctl", "list-units", "--state=failed,auto-restart", "--plain", "--no-legend")
-RESTARTING: Final = "exited, and is waiting to restart"  # after any kill, so it is no alert
+RESTARTING: Final = "exited, and is waiting to restart"
 MEANINGS: Final = {
     "cowboy-rotate.service": "a secret is malformed or missing: the previous ones still apply, "
     "and Redis would not start after a boot",
@@ -29,11 +29,13 @@ def check_units(variables: Mapping[str, str], within_s: float) -> list[Line]:
         looping = find_looping(OURS, variables, within_s)
     except (OSError, subprocess.SubprocessError):
         text = "could not be checked: systemctl is not responding"
-        return [Line("systemd", "units", "bad", text, "systemctl --failed")]
+        return [Line("systemd", "units", "bad", text, "systemctl --failed", "units_unchecked")]
     lines = [_format_unit(row) for row in listed.splitlines() if row.split()[0] not in looping]
     for unit in looping:
         hint = f"see 'journalctl -eu {unit}'"
-        lines.append(Line("systemd", unit, "bad", "keeps failing and restarting", hint))
+        lines.append(
+            Line("systemd", unit, "bad", "keeps failing and restarting", hint, "restart_loop")
+        )
     return lines or [Line("systemd", "units", "ok", "none has failed")]
 
 
@@ -41,6 +43,8 @@ def _format_unit(row: str) -> Line:
     unit, _, state, *_ = row.split()
     hint = f"see 'journalctl -eu {unit}'"
     if state != "failed":
-        return Line("systemd", unit, "bad", RESTARTING, hint)
+        return Line("systemd", unit, "bad", RESTARTING, hint, "unit_restarting")
     text = f"failed: {MEANINGS[unit]}" if unit in MEANINGS else "failed"
-    return Line("systemd", unit, "bad", text, f"{hint}; then 'systemctl restart {unit}'")
+    return Line(
+        "systemd", unit, "bad", text, f"{hint}; then 'systemctl restart {unit}'", "unit_failed"
+    )

@@ -114,3 +114,23 @@ async def test_the_watchdog_is_fed_only_while_the_writer_answers(
                 await house.until(missed, "another such beat")
                 assert not fed(manager)
         await house.until(lambda: fed(manager), "the watchdog to be fed again")
+
+
+@pytest.mark.suite("ci")
+async def test_the_status_line_names_lost_entries_for_the_hosts_check(
+    one_backend, manager, monkeypatch
+):
+    def is_named():
+        with suppress(BlockingIOError):
+            while b" | Fault: anomalies echo (incarnation_began): " not in manager.recv(4096):
+                pass
+            return True
+        return False
+
+    monkeypatch.setattr(control_handlers, "HEARTBEAT_S", 0.02)
+    async with House(one_backend, only=("echo",)) as house, house.inside():
+        await house.until_answered("echo", [await house.send("echo", "hello", channel="c")])
+        await house.until_quiet("echo")
+        assert not is_named()
+        await house.admin("FLUSHALL")
+        await house.until(is_named, "the fault in the status line")

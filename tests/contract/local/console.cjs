@@ -17,6 +17,8 @@ async function photograph(page, name) {
       backgrounds[colorScheme] = await page.evaluate(() => getComputedStyle(document.body).backgroundColor);
       const fits = await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth &&
         [...document.querySelectorAll("td")].every((cell) => !cell.checkVisibility() || cell.clientWidth > 60));
+      const cut = await page.evaluate(() => [...document.querySelectorAll("td small")].some((text) => text.scrollWidth > text.clientWidth));
+      if (cut) problems.push(`${name} cuts off a cause at ${viewport.width} px`);
       if (!fits) problems.push(`${name} does not fit ${viewport.width} px`);
     }
   }

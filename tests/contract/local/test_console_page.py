@@ -38,6 +38,10 @@ SELECT -n, md5(n::text), '$' || n, '!ops:corral.test', 'echo',
   FROM generate_series(1, 200) AS n,
        LATERAL (SELECT now() - (n * 6.4 + 90 * sin(n / 16.0)) * interval '1 min') AS t (at)
 """
+LONG_CAUSE = """
+UPDATE bridge_delegations SET cause = 'The agent ended with an error. (the API key has expired)'
+ WHERE reason = 'task_failed'
+"""
 
 
 class Stack:
@@ -81,6 +85,7 @@ def stack():
         with shell.up("--config", "corral.toml"):
             made = Stack(shell)
             made.query(HISTORY)
+            made.query(LONG_CAUSE)
             assert shell.say("the secret") == "the secret"
             made.unknown = made.interrupt_a_run()
             until(lambda: made.console.get("status")["healthy"], WAIT_S, "the restarts")

@@ -47,3 +47,12 @@ def test_simultaneous_faults_share_one_short_message():
     (text,) = run(lambda _: faults, 5).values()
     assert text.count("Fault:") == rules.LISTED_MAX
     assert text.endswith("There are 40 more changes. See corral doctor.")
+
+
+def test_a_kind_with_a_reason_not_to_alert_is_not_announced():
+    assert run(lambda _: [fault("queue", "queue_nearly_full", "busy", "wait")], 5) == {}
+
+
+def test_no_fault_ends_before_a_restarted_bridge_has_looked_for_it():
+    alert = rules.Alert("agent a", "agent_failing", "", "", START, START, rules.State.OPEN)
+    assert rules.announce_changes([alert], START + AFTER, AFTER, may_end=False) == ([alert], "")

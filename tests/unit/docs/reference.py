@@ -20,6 +20,7 @@ from corral.bridge.matrix.messages import NOTICES
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.webhook_settings import HookSettings
+from corral.core.diagnosis import fault_kinds
 from corral.core.errors import CorralError
 from corral.cowboy.config import json_schema
 from corral.cowboy.daemon import metrics as gauges
@@ -321,6 +322,19 @@ def render_tamq_errors() -> str:
     return table(["code", "retryable", "exit status", "meaning"], rows)
 
 
+def render_faults() -> str:
+    def quote(codes):
+        return ", ".join(f"`{code}`" for code in sorted(codes))
+
+    rows = []
+    for kind, codes in fault_kinds.CODES.items():
+        alert = "If it lasts." if kind.must_last else "At once."
+        if kind.reason:
+            alert = f"No. {kind.reason}"
+        rows.append([quote(codes.split()), alert, quote(kind.instead)])
+    return table(["codes", "alert", "reported instead"], rows)
+
+
 PARTS = {
     "bridge-agents": lambda: render_settings(AgentSettings),
     "schedules": lambda: render_settings(ScheduleSettings),
@@ -330,6 +344,7 @@ PARTS = {
     "bridge-settings": lambda: render_settings(BridgeSettings, "BRIDGE"),
     "commands": lambda: render_commands("cowboy"),
     "errors": render_cowboy_errors,
+    "faults": render_faults,
     "gateway-metrics": render_gateway_metrics,
     "gateway-settings": lambda: render_settings(GatewaySettings, "GATEWAY"),
     "metrics": render_cowboy_metrics,

@@ -8,10 +8,11 @@ from pathlib import Path
 import click
 
 import corral.cowboy
-from corral.bridge import service
+from corral.bridge import checks, service
 from corral.bridge.appservice import server
-from corral.bridge.doctor import checks, unattended
+from corral.bridge.doctor import unattended
 from corral.bridge.scheduler import doctor as schedules
+from corral.bridge.webhooks import doctor as hooks
 from corral.core.errors import CorralError
 from corral.cowboy.daemon import metrics
 from corral.cowboy.domain import State
@@ -111,9 +112,11 @@ def test_every_exit_status_of_an_error_is_documented() -> None:
 
 
 def test_every_fault_that_doctor_finds_is_documented() -> None:
-    source = "".join(Path(one.__file__).read_text() for one in (checks, schedules, unattended))
+    source = "".join(
+        Path(one.__file__).read_text() for one in (checks, schedules, unattended, hooks)
+    )
     codes = set(re.findall(r'(?:fault|warning)\(\s*"?[a-z]+"?, "([a-z_]+)"', source))
-    codes |= {code for code, _, _ in checks._PINGS.values()}
+    codes |= {code for code, _, _ in checks.PING_FAULTS.values()}
     codes |= {f"ghost_{code}" for code in checks._ROOMS} | {"database_unreachable", "schema_wrong"}
     assert len(codes) > 15
     page = BRIDGE_PAGE.read_text()

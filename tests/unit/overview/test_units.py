@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from corral.overview import operator_actions
 from corral.overview.operator_actions import find_host_faults
 from corral.overview.units import check_units
 
@@ -76,4 +77,30 @@ def test_only_a_lasting_restart_loop_alerts(tmp_path, restarts, interval_s, stat
         (tmp_path / name).chmod(0o755)
     faults = find_host_faults({"PATH": str(tmp_path)}, 60)
     expected = [(unit, "keeps failing and restarting")] if alerts else []
+    assert [(line.what, line.text) for line in faults] == expected
+
+
+FULL = "StatusText=a2a: redis_full, 0 open | Fault: poll a2a: redis_full: OOM"
+STOPPED = "Id=cowboy-scout.service\nLoadState=loaded\nActiveState=inactive"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        (FULL, FULL, [("agent scout: poll a2a", "redis_full: OOM")]),
+        (STOPPED, STOPPED, [("agent scout", "its cowboy daemon is stopped")]),
+        (STOPPED, FULL, []),
+    ],
+    ids=["a fault", "stopped", "neither lasts"],
+)
+def test_a_daemons_lasting_fault_alerts(tmp_path, monkeypatch, first, second, expected):
+    monkeypatch.setattr(operator_actions, "RECHECK_S", 0)
+    (tmp_path / "scout").mkdir()
+    (tmp_path / "scout" / "sources.json").touch()
+    (tmp_path / "systemctl").write_text(
+        '#!/bin/sh\n[ "$3" = cowboy-scout.service ] || exit 0\n'
+        f"if [ -e $0.asked ]; then echo '{second}'; else echo '{first}'; fi; : >$0.asked\n"
+    )
+    (tmp_path / "systemctl").chmod(0o755)
+    faults = find_host_faults({"PATH": str(tmp_path), "COWBOY_CONFIG_DIR": str(tmp_path)}, 60)
     assert [(line.what, line.text) for line in faults] == expected

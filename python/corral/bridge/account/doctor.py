@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from corral.bridge.account.problems import ADVICE, SHARED
+from corral.bridge.connection import Connection
 from corral.bridge.ledger.database import Target, connection, faults_named
 from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
@@ -17,15 +18,19 @@ _READ_LOG: Final = "check that the bridge runs and reaches the homeserver; its l
 
 async def check_accounts(settings: BridgeSettings, target: Target) -> list[Finding]:
     """Return nothing if the ledger is unavailable, which has a finding of its own."""
-    findings: list[Finding] = []
     try:
         async with connection(target) as database:
-            for key, agent in settings.agents.items():
-                with faults_named():
-                    row = await database.fetchrow(SQL["account"], agent.account)
-                findings += _check_account(settings, key, row)
+            with faults_named():
+                return await read_accounts(database, settings)
     except CorralError:
         return []
+
+
+async def read_accounts(database: Connection, settings: BridgeSettings) -> list[Finding]:
+    findings: list[Finding] = []
+    for key, agent in settings.agents.items():
+        row = await database.fetchrow(SQL["account"], agent.account)
+        findings += _check_account(settings, key, row)
     return findings
 
 

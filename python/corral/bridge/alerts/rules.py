@@ -14,9 +14,10 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
+from corral.core.diagnosis.fault_kinds import find_kind, is_alerting
 from corral.core.diagnosis.findings import Finding
 
-PASSING: Final = frozenset({"requests_stuck", "homeserver_unreachable"})
+CHECKS_PER_DELAY: Final = 4
 BACKOFF_FACTOR: Final = 4
 RELAPSES_MAX: Final = 4  # by default, an end is then announced after about four hours
 REMEMBERED_FOR: Final = timedelta(hours=24)  # a fault that returns within this time is a relapse
@@ -49,7 +50,7 @@ def observe_faults(
 ) -> list[Alert]:
     """Return the alerts after a check that found `faults`."""
     known = {(one.subject, one.code): one for one in alerts if now - one.last_at < _keep(one)}
-    found = {(fault.check, fault.code): fault for fault in faults}
+    found = {(fault.check, fault.code): fault for fault in faults if is_alerting(fault)}
     for key, alert in known.items():
         if key not in found and alert.state == State.SEEN:
             known[key] = replace(alert, state=State.ENDED, relapses=alert.relapses - 1)
@@ -57,7 +58,7 @@ def observe_faults(
         alert = known.get(key) or Alert(*key, "", "", now, now)
         if alert.state == State.ENDED:
             alert = Alert(*key, "", "", now, now, relapses=min(alert.relapses + 1, RELAPSES_MAX))
-        has_lasted = fault.code not in PASSING or now - alert.first_at >= after
+        has_lasted = not find_kind(fault.code).must_last or now - alert.first_at >= after
         state = State.DUE if alert.state == State.SEEN and has_lasted else alert.state
         known[key] = replace(alert, text=fault.text, hint=fault.hint, last_at=now, state=state)
     return [alert for alert in known.values() if alert.relapses >= 0]
@@ -68,14 +69,15 @@ def _keep(alert: Alert) -> timedelta:
 
 
 def announce_changes(
-    alerts: Sequence[Alert], now: datetime, after: timedelta
+    alerts: Sequence[Alert], now: datetime, after: timedelta, *, may_end: bool = True
 ) -> tuple[list[Alert], str]:
     """Return the alerts after the next message, and its text. That is empty if there is no news."""
     begun = [alert for alert in alerts if alert.state == State.DUE]
     ended = [
         alert
         for alert in alerts
-        if alert.state == State.OPEN
+        if may_end
+        and alert.state == State.OPEN
         and now - alert.last_at >= after * BACKOFF_FACTOR**alert.relapses
     ]
     states = dict.fromkeys(begun, State.OPEN) | dict.fromkeys(ended, State.ENDED)

@@ -15,7 +15,11 @@ import aiohttp
 from corral.bridge import faults, periodic
 from corral.bridge.alerts import rules
 from corral.bridge.alerts.operator_room import SQL, OperatorRoom, Route
+from corral.bridge.alerts.outages import Outages
+from corral.bridge.alerts.probes import Probes
+from corral.bridge.alerts.rules import CHECKS_PER_DELAY
 from corral.bridge.connection import Connection
+from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ports import AuthFailed, Unreachable
@@ -28,7 +32,7 @@ from corral.core.ids import new_uuid
 
 WRITTEN: Final = register("alerts.message.written", "an alert is written, but not committed")
 COMMITTED: Final = register("alerts.message.committed", "an alert is committed, but not sent")
-CHECKS_PER_DELAY: Final = 4
+DATABASE_RETRY_S: Final = 1.0  # so that the end of an outage is timed closely
 PATIENT_PASSES: Final = 5  # before an invitation, and between later searches for a chat
 HEARTBEAT_TIMEOUT_S: Final = 10.0
 BACKLOG_MAX_S: Final = 120.0  # an older undelivered message stops the heartbeat
@@ -44,14 +48,17 @@ class AlertWatch:
     ledger: Ledger
     room: OperatorRoom
     noticed: Callable[[], None]
+    probes: Probes
+    outages: Outages
     _queued: asyncio.Event = field(default_factory=asyncio.Event)
-    _outage: Finding | None = None
+    _homeserver_fault: Finding | None = None
     _passes: int = 0
 
     async def run(self, active: asyncio.Event) -> None:
         """Watch while `active` is set, until cancelled. A slow homeserver delays no check."""
         after_s = self.settings.alert_after_s
         async with asyncio.TaskGroup() as group:
+            group.create_task(self.probes.run(active))
             group.create_task(
                 periodic.repeat(self._check, after_s / CHECKS_PER_DELAY, active=active)
             )
@@ -59,19 +66,26 @@ class AlertWatch:
                 await asyncio.wait_for(self._queued.wait(), after_s / CHECKS_PER_DELAY)
             await periodic.repeat(self._deliver, after_s, active=active, wake=self._queued)
 
-    async def _check(self) -> None:
-        async with self.ledger.connection() as database:
-            found = await self._find_faults(database)
-            async with database.transaction():
-                is_queued = await self._update_alerts(database, found)
+    async def _check(self) -> float | None:
+        may_end = self.probes.have_run  # after a restart, a fault may not be found again yet
+        try:
+            async with self.ledger.connection() as database:
+                found = await self._find_faults(database)
+                async with database.transaction():
+                    is_queued = await self._update_alerts(database, found, may_end=may_end)
+        except LedgerError:
+            return min(DATABASE_RETRY_S, self.settings.alert_after_s)
+        self.outages.confirm_check()
         if is_queued:
             crashpoint(COMMITTED)
             _log.info("alert queued", faults=sorted({finding.code for finding in found}))
             self._queued.set()
+        return None
 
     async def _find_faults(self, database: Connection) -> list[Finding]:
         settings = self.settings
-        found = await faults.find_faults(database, settings)
+        found = self.probes.list_faults()
+        found += await faults.find_faults(database, settings)
         found += await faults.check_unresolved(database)
         found += await faults.check_reported(database)
         for account in await list_budgets(database, settings.budgets):
@@ -81,16 +95,21 @@ class AlertWatch:
         recent = timedelta(seconds=settings.alert_after_s * 2)
         for name, loss in await database.fetch(faults.SQL["losses"], [*settings.webhooks], recent):
             found.append(faults.describe_loss(name, loss))
-        return [*found, self._outage] if self._outage else found
+        return [*found, self._homeserver_fault] if self._homeserver_fault else found
 
-    async def _update_alerts(self, database: Connection, found: list[Finding]) -> bool:
+    async def _update_alerts(
+        self, database: Connection, found: list[Finding], *, may_end: bool
+    ) -> bool:
         """Return whether a message was queued."""
         after = timedelta(seconds=self.settings.alert_after_s)
         now, sent_at = await database.fetchrow(SQL["lock"])
         before = [rules.Alert(**row) for row in await database.fetch(SQL["read"])]
         alerts, text = rules.observe_faults(before, found, now, after), ""
         if sent_at is None or abs(now - sent_at) >= after:  # the clock may have gone back
-            alerts, text = rules.announce_changes(alerts, now, after)
+            alerts, text = rules.announce_changes(alerts, now, after, may_end=may_end)
+        if outage := await self.outages.record_check(database):
+            past = f"Past fault: {outage.check}: {outage.text}\nNext step: {outage.hint}"
+            text = f"{past}\n\n{text}".strip()
         if alerts != before:
             await database.execute(SQL["clear"])
             await database.executemany(SQL["store"], [astuple(alert) for alert in alerts])
@@ -109,10 +128,12 @@ class AlertWatch:
             may_search=is_waiting or passes <= PATIENT_PASSES or passes % PATIENT_PASSES == 0,
             may_invite=is_waiting or (passes >= PATIENT_PASSES and not self.settings.has_accounts),
         )
-        self._outage = None
+        self._homeserver_fault = None
         if isinstance(route, Unreachable | AuthFailed):
             text = f"the bridge cannot use it ({route.code})"
-            self._outage = fault("homeserver", "homeserver_unreachable", text, "run corral doctor")
+            self._homeserver_fault = fault(
+                "homeserver", "homeserver_unreachable", text, "run corral doctor"
+            )
             return self.settings.alert_after_s / CHECKS_PER_DELAY
         if not isinstance(route, Route):
             if is_waiting:

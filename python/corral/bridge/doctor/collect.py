@@ -9,7 +9,7 @@ from typing import Any, Final
 from corral.bridge import service
 from corral.bridge.a2a import card_checks
 from corral.bridge.account.doctor import check_accounts
-from corral.bridge.doctor.checks import (
+from corral.bridge.checks import (
     COMMIT_TIMEOUT_S,
     NO_PING,
     HomeserverFacts,
@@ -22,7 +22,6 @@ from corral.bridge.doctor.checks import (
     check_rooms,
     check_sharing,
 )
-from corral.bridge.doctor.collect_ledger import SQL, read_facts
 from corral.bridge.doctor.unattended import check_unattended
 from corral.bridge.faults import check_health
 from corral.bridge.ledger import conversations
@@ -33,6 +32,7 @@ from corral.bridge.ledger.database import (
     connection,
     faults_named,
 )
+from corral.bridge.ledger_facts import SQL, read_facts
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.sync import News
 from corral.bridge.ports import Forbidden, Limited, Problem

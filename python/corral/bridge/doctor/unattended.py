@@ -1,6 +1,5 @@
 """The doctor's checks of webhooks and budgets."""
 
-import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -8,15 +7,13 @@ from corral.bridge import service
 from corral.bridge.faults import check_budgets
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Target, connection, faults_named
-from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import RoomDirectory
-from corral.bridge.ports import Forbidden
 from corral.bridge.settings import BridgeSettings
-from corral.bridge.webhooks.deliveries import Result, load_hook
+from corral.bridge.webhooks.deliveries import Result
+from corral.bridge.webhooks.doctor import check_hook
 from corral.bridge.webhooks.store import list_hooks
-from corral.core.diagnosis.findings import Finding, fault, ok, warning
-from corral.core.errors import ConfigError
+from corral.core.diagnosis.findings import Finding, ok, warning
 
 RECENT_S: Final = 86_400.0
 _SIGNATURE_HINT: Final = "check the sender's secret, and that `auth` matches the sender"
@@ -45,21 +42,9 @@ async def _check_hook(
     settings: BridgeSettings, client: MatrixRooms, row: Mapping[str, Any]
 ) -> Finding:
     name = row["name"]
-    check, hook = f"webhook {name}", settings.webhooks[name]
-    try:
-        await asyncio.to_thread(load_hook, name, hook)
-    except ConfigError as error:
-        return fault(check, "webhook_secret", error.message, error.hint)
-    room = await resolve_room(client, RoomDirectory(client), hook.agent, hook.room)
-    if isinstance(room, Forbidden):
-        text = f"{hook.agent} cannot post to {hook.room} ({room.code}), so deliveries are refused"
-        return fault(check, "webhook_room", text, f"invite {client.user_id(hook.agent)}")
-    if hook.approver and isinstance(room, str):
-        members = await client.joined_members(hook.agent, room)
-        absent = isinstance(members, frozenset) and hook.approver not in members
-        if absent or settings.intake_policy().access_refusal(hook.approver, room, hook.agent):
-            text = f"the approver {hook.approver} is not in the room, or may not use the agent"
-            return warning(check, "webhook_approver", text, "invite and allow that user")
+    check = f"webhook {name}"
+    if problem := await check_hook(settings, client, RoomDirectory(client), name):
+        return problem
     if row["refusal"] and row["refused_age_s"] < RECENT_S:
         text = f"a request was refused {row['refused_age_s']:.0f} s ago: {row['refusal']}"
         hint = _HINTS.get(row["refusal"], "redeliver it, unless the sender has retried")

@@ -36,8 +36,8 @@ async def check_encryption(settings: BridgeSettings, target: Target) -> list[Fin
         ):
             store = key_store(settings, ledger)
             devices = [await _check_device(store, client) for client in clients.values()]
-            identities = await _check_identities(ledger, settings)
-            return [*devices, *identities, await _check_queue(ledger, settings)]
+            identities = await check_identities(ledger, settings)
+            return [*devices, *identities, await check_queue(ledger, settings)]
     except CorralError as error:
         return [fault(CHECK, error.code, error.message, error.hint or "")]
     except REQUEST_ERRORS as error:
@@ -66,7 +66,7 @@ async def _check_device(store: KeyStore, client: KeyClient) -> Finding:
     return ok(CHECK, f"{name} is cross-signed; fingerprint {state.identity.device.ed25519}")
 
 
-async def _check_identities(ledger: Ledger, settings: BridgeSettings) -> list[Finding]:
+async def check_identities(ledger: Ledger, settings: BridgeSettings) -> list[Finding]:
     period = None if settings.encryption_cross_signed_only else CHANGE_REPORTED_FOR
     users = [
         printable(row["user_id"]) for row in await ledger.fetch(SQL["changed_identities"], period)
@@ -77,7 +77,7 @@ async def _check_identities(ledger: Ledger, settings: BridgeSettings) -> list[Fi
     ]
 
 
-async def _check_queue(ledger: Ledger, settings: BridgeSettings) -> Finding:
+async def check_queue(ledger: Ledger, settings: BridgeSettings) -> Finding:
     row = await ledger.fetchrow(SQL["queue_health"])
     text = f"{row['waiting']} of at most {settings.encryption_queue_capacity} events are queued"
     if row["waiting"] >= settings.encryption_queue_capacity:

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
+from corral.bridge.connection import Connection
 from corral.bridge.ledger.database import Target, connection, faults_named
 from corral.bridge.schedules.store import SQL
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
@@ -14,8 +15,12 @@ NAMED_MAX: Final = 10
 async def diagnose_schedules(target: Target, declared: Collection[str]) -> list[Finding]:
     async with connection(target) as database:
         with faults_named():
-            summary = dict(await database.fetchrow(SQL["summary"]))
-            stopped = [row["schedule_id"] for row in await database.fetch(SQL["without_room"])]
+            return await read_schedules(database, declared)
+
+
+async def read_schedules(database: Connection, declared: Collection[str]) -> list[Finding]:
+    summary = dict(await database.fetchrow(SQL["summary"]))
+    stopped = [row["schedule_id"] for row in await database.fetch(SQL["without_room"])]
     return list(check_schedules(summary | {"without_room": stopped}, declared))
 
 

@@ -35,3 +35,19 @@ INSERT INTO bridge_operator_rooms AS r VALUES ($1, $2, $3, $4, statement_timesta
 ON CONFLICT (operator) DO UPDATE
    SET ghost = coalesce($2, r.ghost), room_id = coalesce($3, r.room_id), problem = $4,
        checked_at = excluded.checked_at;
+
+-- name: record_check
+-- Returns the previous check, and the time of this one.
+WITH latest AS (
+    INSERT INTO bridge_last_check (watcher, checked_at) VALUES ($1, clock_timestamp())
+    ON CONFLICT (only_row) DO UPDATE SET watcher = $1, checked_at = excluded.checked_at
+    RETURNING checked_at
+)
+SELECT previous.watcher, previous.checked_at AS down_at, latest.checked_at AS up_at
+  FROM latest LEFT JOIN bridge_last_check AS previous ON true;
+
+-- name: record_outage
+UPDATE bridge_last_check SET down_at = $1, up_at = $2, restarted = $3;
+
+-- name: record_stop
+UPDATE bridge_last_check SET checked_at = NULL WHERE watcher = $1;

@@ -42,3 +42,7 @@ ON CONFLICT (reporter, subject) DO UPDATE SET text = excluded.text, hint = exclu
 
 -- name: operator_room
 SELECT * FROM bridge_operator_rooms WHERE operator = $1;
+
+-- name: recent_outage
+SELECT down_at, up_at, restarted FROM bridge_last_check
+ WHERE up_at > statement_timestamp() - interval '24 hours';

@@ -164,10 +164,10 @@ async def _find_row(reader: "SqliteReader", sql: Mapping[str, str], at_ms: int, 
 
 
 def _to_json(row: Mapping[str, Any]) -> dict[str, Any]:
-    def convert(value: object) -> object:
+    def convert(key: str, value: object) -> object:
         text = value.decode(errors="replace") if isinstance(value, bytes) else value
-        return text[:NAME_MAX_CHARS] if isinstance(text, str) else text
+        return text[:NAME_MAX_CHARS] if isinstance(text, str) and key != "cause" else text
 
-    return {key: convert(value) for key, value in row.items()} | {
+    return {key: convert(key, value) for key, value in row.items()} | {
         "attention": bool(row["attention"])
     }

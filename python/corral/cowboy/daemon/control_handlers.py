@@ -9,13 +9,18 @@ from typing import Any
 
 from corral import __version__
 from corral.core import logs
+from corral.core.diagnosis.fault_kinds import is_alerting
+from corral.core.diagnosis.findings import Finding
+from corral.core.diagnosis.health import STATUS_FAULT_MARK
 from corral.core.errors import CorralError, UsageError
+from corral.cowboy.daemon.anomalies import Anomalies
 from corral.cowboy.daemon.faults import Faults
 from corral.cowboy.daemon.metrics import Gauges
 from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import METADATA_FIELDS, TERMINAL, State, parse_turn_id, unpack_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.session import Blocked, Session
+from corral.cowboy.source_faults import describe_unhealthy
 from corral.cowboy.streams.connection import RedisFault, classify_error_text
 from corral.cowboy.turn import Turn
 
@@ -24,6 +29,7 @@ TURNS_SHOWN_MAX = 1_000
 HEARTBEAT_S = 1.0
 WRITER_ANSWER_S = 5.0
 METRICS_EVERY = 5
+SUMMARY_MAX_CHARS = 100  # leaves room for faults in systemd's status line
 
 Request = Mapping[str, Any]
 
@@ -39,10 +45,12 @@ class ControlHandlers:
     def __init__(self, daemon: DaemonState) -> None:
         self._daemon = daemon
         self._faults = Faults(daemon)
+        self._anomalies = Anomalies(daemon)
 
     def table(self) -> dict[str, Callable[[Request], Awaitable[Mapping[str, object]]]]:
         return {
             "status": self.status,
+            "alerts": self.alerts,
             "adopt": self.adopt,
             "backup": self.backup,
             "turns": self.turns,
@@ -77,6 +85,23 @@ class ControlHandlers:
             "faults": [finding.as_dict() for finding in await self._faults.refresh()],
             "warnings": [finding.as_dict() for finding in self._faults.warnings.values()],
         }
+
+    async def alerts(self, _request: Request) -> dict[str, object]:
+        """List the faults of which the operator is to be told."""
+        return {"alerts": [finding.as_dict() for finding in await self._find_alerts()]}
+
+    async def _find_alerts(self) -> list[Finding]:
+        found = await self._faults.refresh()
+        for name, engine in self._daemon.engines.items():
+            if engine.config.schedule_tool:  # a bridge uses this source, and counts its failed runs
+                found = [one for one in found if one != self._faults.failing.get(name)]
+            session = self._daemon.sessions[name]
+            state, reason = self._health(engine, session)
+            if reason:
+                code = session.fault.code if session.fault else None
+                found.append(describe_unhealthy(name, state, reason, code))
+            found += await self._anomalies.list_recent(name)
+        return list(filter(is_alerting, found))
 
     def list_blocked(self) -> list[str]:
         """Return the sources that can make no progress."""
@@ -266,7 +291,7 @@ class ControlHandlers:
             if await self._writer_responds():
                 daemon.notifier.watchdog()
             if beats % METRICS_EVERY == 0:
-                daemon.notifier.status(self.summary())
+                await self._publish_status()
                 if gauges is not None and path is not None:
                     await self._faults.refresh()
                     gauges.update(daemon, self)
@@ -276,6 +301,17 @@ class ControlHandlers:
                         _log.warning("metrics_not_written", errno=error.errno)
             beats += 1
             await daemon.clock.sleep(HEARTBEAT_S)
+
+    async def _publish_status(self) -> None:
+        """`corral check-host` reads the faults from this line."""
+        notifier = self._daemon.notifier
+        if not notifier.is_enabled:
+            return
+        with suppress(TimeoutError):  # the heartbeat reports a writer that hangs
+            async with asyncio.timeout(WRITER_ANSWER_S):
+                faults = [f"{one.check}: {one.text}" for one in await self._find_alerts()]
+            summary = self.summary()[:SUMMARY_MAX_CHARS] if faults else self.summary()
+            notifier.status(STATUS_FAULT_MARK.join([summary, *faults]))
 
     async def _writer_responds(self) -> bool:
         """Return False if the writer thread hangs. An error, such as a full disk, is a response."""

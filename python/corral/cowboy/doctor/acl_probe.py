@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core import files
-from corral.core.diagnosis.findings import Finding, failed, ok, unknown
+from corral.core.diagnosis.findings import Finding, fault, ok, unknown
 from corral.core.errors import CorralError
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.settings import CowboySettings, RedisEndpoint, agent_username
@@ -109,12 +109,12 @@ def _check_identity(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Find
     identity = replace(endpoint, username=probe.identity, password=secret)
     try:
         faults = asyncio.run(_run_probe(identity, probe))
-    except RedisFault as fault:
+    except RedisFault as error:
         fix = "compare its secret with the ACL; restart Redis after a change"
-        return failed(check, fault.message, fix)
+        return fault(check, "acl_wrong", error.message, fix)
     if faults:
         fix = "render the ACL again (docs/reference/identities.md) and restart Redis"
-        return failed(check, "; ".join(faults), fix)
+        return fault(check, "acl_wrong", "; ".join(faults), fix)
     tried = f"{len(probe.allowed)} commands allowed, {len(probe.denied)} denied"
     return ok(check, tried)
 

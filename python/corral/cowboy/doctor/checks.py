@@ -6,7 +6,8 @@ A check that could not run is `unknown`, never `ok`. Every problem comes with a 
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from corral.core.diagnosis.findings import Finding, absent, failed, fault, ok, unknown, warning
+from corral.core.diagnosis.findings import Finding, absent, fault, ok, unknown, warning
+from corral.cowboy import source_faults
 from corral.cowboy.doctor import storage
 from corral.cowboy.doctor.facts import Examined, StreamFacts
 from corral.cowboy.domain import pack_id
@@ -14,40 +15,14 @@ from corral.cowboy.domain import pack_id
 CLOCK_AHEAD_MAX_MS: Final = 60_000  # how far a stream id's time may be ahead of this host
 CLOCK_STEP_MAX_S: Final = 30.0  # since the start of the daemon
 DISK_FREE_MIN_BYTES: Final = 64 * 1024 * 1024
-ANOMALIES_WINDOW_MS: Final = 24 * 3_600_000
+ANOMALIES: Final = source_faults.ANOMALIES
+ANOMALIES_WINDOW_MS: Final = source_faults.ANOMALIES_WINDOW_MS
 SERVER_FLOOR: Final = (7, 0)
 
 # the daemon has claimed the stream
 _CLAIMED: Final = ("running", "redis_full", "not_now", "stalled")
 _START_DAEMON: Final = "start the daemon, then run 'cowboy doctor' again"
 _FIX_REDIS: Final = "fix the check 'redis' first"
-
-ANOMALIES: Final = {
-    "ack_short": (
-        "an acknowledgement matched no entry: compare the stream's group with sources.json, and "
-        "the identity's ACL with docs/reference/identities.md"
-    ),
-    "ack_forgotten": "Redis refuses XACK: give the agent's identity +xack again and restart Redis",
-    "outbox_refused": "Redis refuses XADD to the outbox: check its ACL, memory and key type",
-    "notice_undelivered": "a notice was not delivered: inform the sender, and fix the outbox",
-    "poisoned": "see 'cowboy turns list' and the dead letters; find out why runs are interrupted",
-    "start_failed": (
-        "the agent cannot be started: check that its program is on the runner's PATH (NixOS: "
-        "the agent's option 'path'). The sender's notice has the cause; the next reply clears "
-        "this finding"
-    ),
-    "conflict": "a producer reuses message ids for different content: fix the producer",
-    "trimmed": "entries were removed unread: find the client that trims the inbox",
-    "deleted": "pending entries were deleted: find the client that uses XDEL",
-    "passed_over": (
-        "the group skipped entries, or another consumer read them: 'cowboy status' shows the "
-        "first; run 'cowboy explain' on it and on later ones"
-    ),
-    "payload_lost": "entries were removed unread: find the client that trims the inbox",
-    "redis_rolled_back": "Redis returned with older data, and senders of lost replies got a "
-    "notice: docs/runbooks/storage.md#redis-lost-data",
-    "incarnation_began": "Redis lost its data: check its append-only file and its disk",
-}
 
 
 def diagnose(facts: Examined) -> list[Finding]:
@@ -58,7 +33,7 @@ def diagnose(facts: Examined) -> list[Finding]:
 def check_configuration(facts: Examined) -> Iterator[Finding]:
     if facts.config_error:
         fix = "fix sources.json or its generator; 'cowboy check-config' lists every error"
-        yield failed("configuration", facts.config_error, fix)
+        yield fault("configuration", "configuration_invalid", facts.config_error, fix)
     else:
         yield ok("configuration", f"{len(facts.consumers)} sources")
     yield from facts.commands
@@ -71,11 +46,14 @@ def check_files(facts: Examined) -> Iterator[Finding]:
             fix = "run this as root"
             yield unknown("files", f"{file.path}: {file.error}", fix)
         elif file.missing and not file.optional:
-            yield failed("files", f"{file.path} is missing", "start the unit that creates it")
+            yield fault(
+                "files", "file_missing", f"{file.path} is missing", "start the unit that creates it"
+            )
         elif file.mode is not None and file.mode & file.forbidden:
             good_mode = file.mode & ~file.forbidden
-            yield failed(
+            yield fault(
                 "files",
+                "file_exposed",
                 f"{file.path} has mode {file.mode:04o}: others may use it",
                 f"chmod {good_mode:04o} {file.path}",
             )
@@ -91,12 +69,16 @@ def check_disk(facts: Examined) -> Iterator[Finding]:
             yield unknown("disk", f"{disk.path}: {disk.error}", "run this as root")
         elif disk.free_bytes < DISK_FREE_MIN_BYTES:
             free = f"{disk.free_bytes // (1024 * 1024)} MiB free"
-            yield failed(
-                "disk", f"{disk.path}: {free}", "free some space; work resumes automatically"
+            yield fault(
+                "disk",
+                "disk_full",
+                f"{disk.path}: {free}",
+                "free some space; work resumes automatically",
             )
         elif disk.free_inodes == 0:
-            yield failed(
+            yield fault(
                 "disk",
+                "disk_full",
                 f"{disk.path}: no inodes free",
                 "delete files, or use a file system with more inodes",
             )
@@ -107,14 +89,17 @@ def check_disk(facts: Examined) -> Iterator[Finding]:
 def check_daemon(facts: Examined) -> Iterator[Finding]:
     if facts.daemon.error:
         unit = f"'systemctl status cowboy-{facts.agent}'"
-        yield failed(
-            "daemon", facts.daemon.error, f"start it; see {unit} and its journal for the cause"
+        yield fault(
+            "daemon",
+            "daemon_unreachable",
+            facts.daemon.error,
+            f"start it; see {unit} and its journal for the cause",
         )
         return
     version = str(facts.daemon.status.get("version"))
     if version != facts.version:
         text = f"the daemon is {version}, this program is {facts.version}"
-        yield failed("daemon", text, "restart the daemon after the upgrade")
+        yield fault("daemon", "daemon_outdated", text, "restart the daemon after the upgrade")
     else:
         yield ok("daemon", f"answers, version {version}")
     for found in facts.daemon.status.get("faults", ()):
@@ -130,32 +115,12 @@ def check_poll(facts: Examined) -> Iterator[Finding]:
             yield unknown(check, "the daemon is unavailable", _START_DAEMON)
         elif status.get("healthy") is not True:
             state = str(status.get("state"))
-            fix = _POLL_FIXES.get(state, "read the daemon's log")
-            if state == "disconnected":
-                fix = _CONNECTION_FIXES.get(status.get("error_code", ""), fix)
-            yield failed(check, f"{state}: {status.get('reason')}", fix)
+            reason = str(status.get("reason"))
+            yield source_faults.describe_unhealthy(source, state, reason, status.get("error_code"))
         elif status.get("last_poll_age_s") is None:
             yield unknown(check, "no poll has completed yet", "retry in a moment")
         else:
             yield ok(check, f"last response {status['last_poll_age_s']:.1f} s ago")
-
-
-_CONNECTION_FIXES: Final = {
-    "redis_unreachable": "start Redis, or correct redis_url or the TLS certificates",
-    "redis_not_now": "wait if Redis is loading; if it is a replica, point redis_url at the "
-    "primary or the Sentinels: docs/how-to/replication.md",
-    "redis_not_replicated": "start a replica, and work resumes: docs/how-to/replication.md",
-}
-_POLL_FIXES: Final = {
-    "stalled": "check Redis with 'redis-cli ping', then restart the daemon",
-    "blocked": "'cowboy adopt' shows which ledger owns the stream, and can take it over",
-    "disconnected": "check that Redis is running, and the credential and ACL of the agent's user",
-    "redis_full": "raise maxmemory, or wait for the trim: docs/runbooks/storage.md#redis-is-full",
-    "not_now": "read Redis' log: disk, replica or script",
-    "storage_full": "free space on the ledger's disk; work resumes automatically",
-    "storage_failed": "check the ledger's disk and its owner; docs/runbooks/storage.md",
-    "running": "start the agent's runner, or raise its limits: docs/runbooks/cowboy.md",
-}
 
 
 def check_runner(facts: Examined) -> Iterator[Finding]:
@@ -168,7 +133,9 @@ def check_runner(facts: Examined) -> Iterator[Finding]:
     elif not status.get("connected"):
         unit = f"cowboy-runner-{facts.agent}"
         fix = f"start 'cowboy runner {facts.agent}'; 'journalctl -u {unit}' shows why it stopped"
-        yield failed("runner", "the runner is unreachable: no turn can start", fix)
+        yield fault(
+            "runner", "runner_unreachable", "the runner is unreachable: no turn can start", fix
+        )
     else:
         yield ok("runner", "connected")
 
@@ -180,16 +147,26 @@ def check_sessions(facts: Examined) -> Iterator[Finding]:
             yield unknown(check, f"no permission to query {where}", "run this as root")
         elif session.error:
             fix = "start the TAMQ of the runner's user: its unit, or 'tamq serve'; turns wait"
-            yield failed(check, f"{session.error} {where}", fix)
+            yield fault(check, "session_unavailable", f"{session.error} {where}", fix)
         elif session.foreign:
             fix = "run the runner as the user who owns the sessions"
-            yield failed(check, f"the TAMQ {where} does not belong to the runner's user", fix)
+            yield fault(
+                check,
+                "session_unavailable",
+                f"the TAMQ {where} does not belong to the runner's user",
+                fix,
+            )
         elif session.live == 0:
             fix = f"start one: tamq run --repo {session.repo} -- COMMAND; until then turns wait"
-            yield failed(check, f"no live session serves {session.repo}", fix)
+            yield fault(check, "session_unavailable", f"no live session serves {session.repo}", fix)
         elif (session.live or 0) > 1:
             fix = "end or 'tamq detach' all but one; until then turns wait"
-            yield failed(check, f"{session.live} live sessions serve {session.repo}", fix)
+            yield fault(
+                check,
+                "session_unavailable",
+                f"{session.live} live sessions serve {session.repo}",
+                fix,
+            )
         else:
             detail = (
                 "only its user sees its sessions" if session.live is None else "one live session"
@@ -203,8 +180,11 @@ def check_ledger_integrity(facts: Examined) -> Iterator[Finding]:
         reason = facts.daemon.integrity_error or "the daemon is unavailable"
         yield unknown("ledger integrity", reason, _START_DAEMON)
     elif integrity != "ok":
-        yield failed(
-            "ledger integrity", integrity, "stop the daemon, restore: docs/runbooks/storage.md"
+        yield fault(
+            "ledger integrity",
+            "ledger_damaged",
+            integrity,
+            "stop the daemon, restore: docs/runbooks/storage.md",
         )
     else:
         yield ok("ledger integrity", "integrity check passed")
@@ -218,10 +198,16 @@ def check_ledger_schema(facts: Examined) -> Iterator[Finding]:
     of_daemon = usable or (running is not None and running < want) or file.schema is None
     schema = running if of_daemon else file.schema
     if file.application_id not in (None, facts.application_id) and file.application_id != 0:
-        yield failed(check, "the file belongs to another program", "restore the agent's ledger")
-    elif schema is None and not file.exists and not file.error:
-        yield failed(
+        yield fault(
             check,
+            "ledger_foreign",
+            "the file belongs to another program",
+            "restore the agent's ledger",
+        )
+    elif schema is None and not file.exists and not file.error:
+        yield fault(
+            check,
+            "ledger_missing",
             "there is no ledger",
             "start the daemon; if the ledger was lost, see the check 'ledger'",
         )
@@ -232,10 +218,12 @@ def check_ledger_schema(facts: Examined) -> Iterator[Finding]:
     elif schema > want:
         text = f"schema {schema}, this program supports {want}"
         hint = "start the daemon; if it refuses the schema, run the version that wrote it"
-        yield failed(check, text, hint)
+        yield fault(check, "ledger_schema", text, hint)
     elif schema < want:
         text = f"schema {schema} is older than {want}"
-        yield failed(check, text, "start the daemon of this version: it migrates the ledger")
+        yield fault(
+            check, "ledger_schema", text, "start the daemon of this version: it migrates the ledger"
+        )
     else:
         yield ok(check, f"schema {schema}")
 
@@ -255,15 +243,17 @@ def check_ledger_owner(facts: Examined) -> Iterator[Finding]:
             else:
                 yield ok(check, text) if ours else unknown(check, text, _START_DAEMON)
         elif not facts.ledger.exists and not facts.ledger.error and not ours:
-            yield failed(check, f"lost: Redis names ledger {stream.ledger_uuid}", adopt)
+            yield fault(
+                check, "ledger_mismatch", f"lost: Redis names ledger {stream.ledger_uuid}", adopt
+            )
         elif status is None or not ours:
             yield unknown(check, "the daemon is unavailable", _START_DAEMON)
         elif stream.ledger_uuid != ours:
             text = f"Redis names ledger {stream.ledger_uuid}, the daemon has {ours}"
-            yield failed(check, text, adopt)
+            yield fault(check, "ledger_mismatch", text, adopt)
         elif (stream.ledger_sequence or 0) > int(status.get("sequence") or 0):
             text = f"Redis has seen commit {stream.ledger_sequence}: this is an older copy"
-            yield failed(check, text, adopt)
+            yield fault(check, "ledger_mismatch", text, adopt)
         else:
             yield ok(check, f"{ours}, commit {status.get('sequence')}")
 
@@ -274,16 +264,11 @@ def check_anomalies(facts: Examined) -> Iterator[Finding]:
         reason = facts.daemon.anomalies_error or "the daemon is unavailable"
         yield unknown("anomalies", reason, _START_DAEMON)
         return
-    bad = 0
+    found: list[Finding] = []
     for source, rows in by_source.items():
-        for row in rows:
-            fix = ANOMALIES.get(str(row["kind"]))
-            if fix is not None:
-                bad += 1
-                ago_min = max(facts.now_ms - int(row["last_ms"]), 0) // 60_000
-                text = f"{row['kind']}: {row['count']} in 24 h, the last {ago_min} min ago"
-                yield failed(f"anomalies {source}", text, fix)
-    if not bad:
+        found += source_faults.describe_anomalies(source, rows, facts.now_ms)
+    yield from found
+    if not found:
         yield ok("anomalies", "none in 24 h")
 
 
@@ -295,14 +280,16 @@ def check_clock(facts: Examined) -> Iterator[Finding]:
         return
     ahead_ms = max((_entry_time_ms(each) - facts.now_ms for each in newest), default=0)
     if ahead_ms > CLOCK_AHEAD_MAX_MS:
-        yield failed(
+        yield fault(
             "clock",
+            "clock_jumped",
             f"a stream has an id {ahead_ms / 1000:.0f} s in the future of this host",
             "set the clock (timedatectl); if it is right, a producer chose ids of its own",
         )
     elif step_s is not None and abs(step_s) > CLOCK_STEP_MAX_S:
-        yield failed(
+        yield fault(
             "clock",
+            "clock_jumped",
             f"the clock jumped by {step_s:+.0f} s while the daemon ran",
             "check it (timedatectl); when it is right, restart the daemon",
         )
@@ -322,7 +309,7 @@ def check_redis(facts: Examined) -> Iterator[Finding]:
             fix = "start Redis, or correct redis_url, the namespace or the TLS certificates"
             if facts.redis.error_code == "redis_denied":
                 fix = "correct the operator's credential, or install the ACL on this server"
-            yield failed("redis", facts.redis.error, fix)
+            yield fault("redis", "redis_unreachable", facts.redis.error, fix)
         else:
             fix = "run this as root, or set COWBOY_REDIS_URL and the operator's credential"
             yield unknown("redis", facts.redis.error, fix)
@@ -330,7 +317,9 @@ def check_redis(facts: Examined) -> Iterator[Finding]:
     numbers = tuple(int(part) for part in facts.redis.version.split(".")[:2] if part.isdigit())
     name = f"{facts.redis.server} {facts.redis.version}"
     if facts.redis.server == "redis" and numbers < SERVER_FLOOR:
-        yield failed("redis", f"{name} is too old", "install Redis 7.0 or newer, or Valkey")
+        yield fault(
+            "redis", "redis_too_old", f"{name} is too old", "install Redis 7.0 or newer, or Valkey"
+        )
     else:
         yield ok("redis", f"{name} accepts the operator")
     if facts.redis.info_error:
@@ -350,7 +339,7 @@ def check_anonymous_access(facts: Examined) -> Iterator[Finding]:
     elif facts.redis.anonymous == "admitted":
         fix = "add the generated line 'user default off …' to the ACL file and restart Redis"
         text = "Redis accepts unauthenticated clients: its user 'default' is on"
-        yield failed("anonymous access", text, fix)
+        yield fault("anonymous access", "anonymous_access", text, fix)
     else:
         reason = facts.redis.anonymous_error or facts.redis.error or "Redis was not queried"
         yield unknown("anonymous access", reason, _FIX_REDIS)
@@ -364,7 +353,7 @@ def check_group(facts: Examined) -> Iterator[Finding]:
         elif not stream.has_group:
             fix = "start or restart the daemon, which creates the group at the start of the stream"
             what = "the stream has no group 'cowboy'" if stream.has_stream else "no stream yet"
-            yield failed(check, what, fix)
+            yield fault(check, "group_missing", what, fix)
         elif stream.skipped is None:
             reason = "the daemon is unavailable"
             if status is not None:
@@ -376,7 +365,7 @@ def check_group(facts: Examined) -> Iterator[Finding]:
                 "the group was set to '$' or moved by hand: run 'cowboy explain' on each entry, "
                 "then resend it"
             )
-            yield failed(check, text, fix)
+            yield fault(check, "entries_skipped", text, fix)
         else:
             yield ok(check, "exists, and has skipped no entries")
 
@@ -396,7 +385,7 @@ def check_consumers(facts: Examined) -> Iterator[Finding]:
                 f"{consumer.name!r} is a foreign consumer with {consumer.pending} entries pending"
             )
             fix = "stop that reader; once its entries are reclaimed, XGROUP DELCONSUMER it"
-            yield failed(check, text, fix)
+            yield fault(check, "consumer_foreign", text, fix)
         if not foreign:
             yield ok(check, f"only {own}")
 
@@ -407,13 +396,15 @@ def check_namespace(facts: Examined) -> Iterator[Finding]:
         yield absent("namespace", "none is configured")
     elif netns.missing:
         text = f"there is no network namespace {netns.name}"
-        yield failed("namespace", text, "start cowboy-ns, which creates it")
+        yield fault("namespace", "namespace_missing", text, "start cowboy-ns, which creates it")
     elif netns.same is None:
         reason = netns.error or "the daemon is unavailable"
         yield unknown("namespace", reason, "run this as root, with the daemon running")
     elif not netns.same:
         text = f"the daemon is not in {netns.name}"
-        yield failed("namespace", text, "restart the daemon: its unit joins at the start")
+        yield fault(
+            "namespace", "namespace_wrong", text, "restart the daemon: its unit joins at the start"
+        )
     else:
         yield ok("namespace", f"the daemon is in {netns.name}")
 
@@ -427,7 +418,7 @@ def check_egress(facts: Examined) -> Iterator[Finding]:
     for target, problem in netns.egress:
         if problem:
             fix = "restart the namespace's unit; check its veth pair and the host's NAT"
-            yield failed("egress", f"{target}: {problem}", fix)
+            yield fault("egress", "egress_failing", f"{target}: {problem}", fix)
         else:
             yield ok("egress", f"{target} can be reached")
 

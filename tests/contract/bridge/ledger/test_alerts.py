@@ -1,9 +1,13 @@
 """A fault reaches the operator once, and the heartbeat shows only that alerts can arrive."""
 
+import asyncio
+import re
+
 import pytest
 from aiohttp import web
 
-from corral.bridge.faults import SQL
+from corral.bridge.alerts import outages
+from corral.bridge.faults import SQL, check_health
 from corral.bridge.intake import room_notices
 from corral.bridge.webhooks import server as webhook_server
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
@@ -83,3 +87,49 @@ async def test_a_failing_agent_and_a_lost_webhook_delivery_are_faults(chat, tmp_
         await chat.ask("@scout fail")
     await chat.wait_for_post("Fault: agent scout", DIRECT)
     await chat.wait_for_post("Fault: webhook ci", DIRECT)
+
+
+async def test_the_doctors_checks_of_the_ledger_homeserver_and_neighbours_alert(
+    chat, tmp_path, monkeypatch
+):
+    await asyncio.to_thread((tmp_path / "scout").mkdir)
+    await asyncio.to_thread((tmp_path / "scout" / "sources.json").touch)
+    monkeypatch.setenv("COWBOY_CONFIG_DIR", str(tmp_path))
+    monkeypatch.setenv("COWBOY_RUNTIME_DIR", str(tmp_path))
+    chat.server.responses["/ping"] = lambda: refuse(502, "M_BAD_STATUS")
+    hook = {"agent": "scout", "room": DIRECT, "prompt": "x", "auth": "bearer"}
+    hook |= {"secret_file": str(tmp_path / "gone")}
+    await chat.start(operator=DIRECT, room_queue_capacity=1, webhooks={"ci": hook})
+    await chat.write("@scout ask")
+    for subject in ("delivery", "queue", "webhook ci", "agent scout: its cowboy daemon"):
+        await chat.wait_for_post(f"Fault: {subject}", DIRECT)
+    chat.server.responses.clear()
+    await chat.wait_for_post("Resolved: delivery", DIRECT)
+
+
+async def test_a_stalled_database_is_reported_afterwards_with_the_times(chat, monkeypatch):
+    await start(chat, DIRECT)
+    await chat.wait_for_row("SELECT checked_at FROM bridge_last_check")
+    async with chat.ledger.connection() as database, database.transaction():
+        await database.execute("LOCK bridge_last_check")
+        began = await database.fetchval("SELECT checked_at FROM bridge_last_check")
+        await database.execute("SELECT pg_sleep(0.2)")
+        monkeypatch.setattr(outages, "STALL_MIN_S", 0.0)
+    alert = await chat.wait_for_post("Past fault: database", DIRECT)
+    times = rf"between {began:%F %T} UTC and [-\d]+ [:\d]+ UTC"
+    assert re.search(times, alert["content"]["body"])
+    async with chat.ledger.connection() as database:
+        found = await check_health(database, chat.bridge.settings)
+    assert "database_outage" in [finding.code for finding in found]
+
+
+@pytest.mark.parametrize(("gap_s", "alerts"), [(75, 1), (5, 0), (None, 0)])
+async def test_a_start_reports_the_outage_unless_it_was_brief_or_ordered(chat, gap_s, alerts):
+    killed = "INSERT INTO bridge_last_check (checked_at) VALUES (now() - $1 * interval '1 s')"
+    await chat.ledger.execute(killed, gap_s)
+    await report(chat, "disk")
+    await start(chat, DIRECT)
+    await chat.wait_for_post("Fault: disk", DIRECT)
+    assert len(chat.find_posts("it or its database was down between", DIRECT)) == alerts
+    await chat.stop()
+    assert await chat.ledger.fetchval("SELECT checked_at FROM bridge_last_check") is None

@@ -1,6 +1,6 @@
-"""The checks of `a2a-bridge doctor`: pure functions from collected facts to findings."""
+"""The checks of the doctor and the alerts: pure functions from collected facts to findings."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -190,7 +190,7 @@ def check_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterat
         yield fault("homeserver", "registration_differs", text, hint)
     else:
         yield ok("homeserver", f"{url} accepts the bridge as {facts.sender}")
-    yield from _check_ping(facts.ping)
+    yield from check_ping(facts.ping)
     for agent, code in facts.ghosts.items():
         if code:
             text = f"the user of {agent} cannot be used ({code})"
@@ -216,7 +216,7 @@ def _check_catch_up(codes: Mapping[str, str]) -> Iterator[Finding]:
         yield ok("catch-up", "every agent can read past events")
 
 
-_PINGS: Final = {
+PING_FAULTS: Final = {
     "m_bad_status": (
         "hs_token_wrong",
         "the bridge responded to the homeserver's ping with an error",
@@ -245,7 +245,7 @@ _PINGS: Final = {
 }
 
 
-def _check_ping(code: str) -> Iterator[Finding]:
+def check_ping(code: str) -> Iterator[Finding]:
     if not code:
         yield ok("delivery", "the homeserver reaches the bridge, and hs_token matches")
         return
@@ -253,8 +253,21 @@ def _check_ping(code: str) -> Iterator[Finding]:
         yield ok("delivery", "not checked: the homeserver has no appservice ping")
         return
     default = (f"ping_{code}", f"the appservice ping failed ({code})", "see the server log")
-    name, text, hint = _PINGS.get(code, default)
+    name, text, hint = PING_FAULTS.get(code, default)
     yield fault("delivery", name, text, hint)
+
+
+def check_intake(problems: Iterable[str]) -> Iterator[Finding]:
+    """`problems` are the codes of what keeps failing in a running bridge."""
+    hint = "run corral doctor"
+    for code in problems:
+        if code == "catch_up_failing":
+            text = "an agent cannot read past events, so undelivered messages are lost"
+            yield fault("catch-up", "catch_up_failing", text, hint)
+        elif code == "join_failing":
+            yield warning("invitations", "join_failing", "an agent cannot join a room", hint)
+        elif code == "ghost_not_ours":
+            yield fault("ghosts", "ghost_not_ours", "the homeserver refuses an agent's user", hint)
 
 
 _ROOMS: Final = {

@@ -1,9 +1,9 @@
-"""Read the ledger's facts for `status` and `doctor`. Writes nothing, and imports nothing slow."""
+"""Read the ledger's facts for `checks`. Writes nothing, and imports nothing slow."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from corral.bridge.doctor.checks import WAITING_S, LedgerFacts
+from corral.bridge.checks import WAITING_S, LedgerFacts
 from corral.bridge.ledger.database import Target, faults_named, find_primaries
 from corral.core.sqlfiles import load_sql
 

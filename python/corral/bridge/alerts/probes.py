@@ -1,0 +1,111 @@
+"""Run the doctor's slower checks inside the bridge, over the connections that it already has.
+
+Each probe has its own loop, so that a server that hangs delays no other. It runs once in
+`alert_after_s`, and more often while it finds a fault that may pass.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+
+from corral.bridge import checks, periodic
+from corral.bridge.account.doctor import read_accounts
+from corral.bridge.alerts import neighbours
+from corral.bridge.alerts.rules import CHECKS_PER_DELAY
+from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.ledger_facts import read_facts
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.scheduler.doctor import read_schedules
+from corral.bridge.settings import BridgeSettings
+from corral.bridge.webhooks.doctor import check_hook
+from corral.core.diagnosis.fault_kinds import find_kind, is_alerting
+from corral.core.diagnosis.findings import Finding, Level
+from corral.core.ids import new_uuid
+
+Probe = Callable[[], Awaitable[list[Finding]]]
+
+
+@dataclass
+class Probes:
+    """`list_problems` returns the codes of what keeps failing in the bridge's intake."""
+
+    settings: BridgeSettings
+    target: Target
+    ledger: Ledger
+    client: MatrixRooms
+    directory: RoomDirectory
+    list_problems: Callable[[], Iterable[str]]
+    _results: dict[Probe, list[Finding] | None] = field(default_factory=dict)
+
+    @property
+    def have_run(self) -> bool:
+        return bool(self._results) and None not in self._results.values()
+
+    def list_faults(self) -> list[Finding]:
+        found = list(checks.check_intake(self.list_problems()))
+        for result in self._results.values():
+            found += result or []
+        return found
+
+    async def run(self, active: asyncio.Event) -> None:
+        """Probe while `active` is set, until cancelled."""
+        settings = self.settings
+        probes: list[Probe] = [self._check_ledger, self._check_hooks]
+        probes += [daemon.check for daemon in await asyncio.to_thread(neighbours.list_daemons)]
+        for socket in neighbours.list_gateways(settings):
+            probes.append(partial(neighbours.check_gateway, socket))
+        if not settings.has_accounts:
+            probes.append(self._check_delivery)
+        if settings.encryption:
+            probes.append(self._check_encryption)
+        self._results = dict.fromkeys(probes)
+        async with asyncio.TaskGroup() as group:
+            for probe in probes:
+                action = partial(self._run_probe, probe)
+                group.create_task(periodic.repeat(action, settings.alert_after_s, active=active))
+
+    async def _run_probe(self, probe: Probe) -> float | None:
+        found = await periodic.run_and_log_errors(probe)
+        if found is None:
+            found = self._results[probe] or []
+        self._results[probe] = found = list(filter(is_alerting, found))
+        if any(find_kind(finding.code).must_last for finding in found):
+            return self.settings.alert_after_s / CHECKS_PER_DELAY
+        return None
+
+    async def _check_ledger(self) -> list[Finding]:
+        settings = self.settings
+        async with self.ledger.connection() as database:
+            facts = await read_facts(database, self.target)
+            found = await read_schedules(database, settings.schedules)
+            if settings.has_accounts:
+                found += await read_accounts(database, settings)
+        found += checks.check_ledger(
+            facts,
+            room_capacity=settings.room_queue_capacity,
+            capacity=settings.global_queue_capacity,
+        )
+        # The watch reports unresolved jobs by agent.
+        return [finding for finding in found if finding.code != "jobs_unresolved"]
+
+    async def _check_hooks(self) -> list[Finding]:
+        check = partial(check_hook, self.settings, self.client, self.directory)
+        found = [await check(name) for name in self.settings.webhooks]
+        return [finding for finding in found if finding]
+
+    async def _check_delivery(self) -> list[Finding]:
+        """Any other error of the ping is the homeserver's own, which the watch reports."""
+        code = getattr(await self.client.ping(new_uuid()), "code", "")
+        return list(checks.check_ping(code)) if code in checks.PING_FAULTS else []
+
+    async def _check_encryption(self) -> list[Finding]:
+        """The devices take several requests, so they are checked only when decryption fails."""
+        from corral.bridge.encryption import doctor
+
+        queue = await doctor.check_queue(self.ledger, self.settings)
+        found = [queue, *await doctor.check_identities(self.ledger, self.settings)]
+        if queue.level is not Level.OK:
+            found += await doctor.check_encryption(self.settings, self.target)
+        return found
