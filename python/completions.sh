@@ -14,6 +14,7 @@ completions() {
         doctor) candidates='--dir --all --json' ;;
         messages) candidates='--attention --state --origin --agent --sender --room --since --until --limit --cursor --dir --json' ;;
         console) candidates='--dir --port' ;;
+        service) candidates='install restart status uninstall --dir' ;;
         setup) candidates='--test' ;;
         up) candidates='redis runner daemon --bridge --acp --preset --allow-always --allow-mode --mcp-config --a2a --model-url --model --system --transcriber --env --env-file --dir --print-dir --agent --server' ;;
         vm) candidates='list image run prove debug host --seed --container --driver --side-by-side' ;;"

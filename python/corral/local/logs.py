@@ -58,7 +58,7 @@ def main(argv: Sequence[str]) -> int:
     )
     add = parser.add_argument
     add("names", nargs="*", metavar="PROCESS", help="such as bridge or runner (default: all)")
-    add("--dir", type=Path, help="default: the deployment of this directory")
+    add("--dir", type=Path, help="default: the deployment of this directory, or the service")
     add("-f", "--follow", action="store_true", help="print new lines until Ctrl-C")
     add("-n", "--lines", type=int, default=20, metavar="N", help="per log (default: %(default)s)")
     try:

@@ -33,14 +33,13 @@ from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy import attachments
-from corral.local import hints, say_output
+from corral.local import hints, lookup, say_output
 from corral.local.config.last_start import list_last_accounts
-from corral.local.lookup import find_service
 from corral.local.say_output import Output
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, MatrixError, Person, replies_to, shown
 from corral.local.servers.redis_client import client, command
-from corral.local.stack import lifecycle, location, trial_room
+from corral.local.stack import lifecycle, trial_room
 from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME, START_TIMEOUT_S, ghost_of
 from corral.local.stack.operator_env import OPERATOR
 from corral.local.stack.topology import load_rendered
@@ -184,7 +183,7 @@ async def say(given: argparse.Namespace, output: Output | None = None) -> None:
 
 
 async def _find_deployment(chosen: Path | None) -> Path:
-    places = [chosen] if chosen else location.candidates(location.BRIDGE, location.UP)
+    places = [chosen] if chosen else lookup.list_places()
 
     def running() -> list[Path]:
         return [
@@ -192,10 +191,14 @@ async def _find_deployment(chosen: Path | None) -> Path:
         ]
 
     with suppress(wait.WaitTimeoutError):
-        return (await wait.until_true(running, STARTING_S, "`corral up` to start"))[0]
-    if not chosen and not any(os.access(place, os.F_OK) for place in places):
-        places = find_service() or places
-    return places[0]
+        await wait.until_true(running, STARTING_S, "`corral up` to start")
+    try:
+        directory = await asyncio.to_thread(lookup.find_deployment, chosen)
+    except UsageError:
+        return places[0]  # the caller reports that nothing runs there
+    if lookup.is_stopped(directory):
+        raise await asyncio.to_thread(lookup.explain_stopped, directory)
+    return directory
 
 
 def _started_by_a_program(directory: Path) -> bool:

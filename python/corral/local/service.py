@@ -7,13 +7,14 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.local import account_up, hints, nix_store, unit_file, up_options
 from corral.local.config.file import Configuration
-from corral.local.lookup import find_deployment
+from corral.local.lookup import Purpose, find_deployment
 from corral.local.servers.redis import write_private
 from corral.local.servers.synapse import PYTHON_VARIABLE
 from corral.local.stack import lifecycle, own_agent
@@ -23,6 +24,7 @@ from corral.local.unit_file import UNIT, VARIABLES_FILE
 
 JOURNAL: Final = "journalctl --user -u corral"
 LINGER_FOLDER: Final = Path("/var/lib/systemd/linger")
+PROGRAM_KEYS: Final = ("preset", "model", "model_url", "url", "command", "kind")
 # What Corral itself needs to start as it does in this shell. TMPDIR may not outlive the login.
 KEPT: Final = (
     *(name for name in own_agent.INHERITED if name != "TMPDIR"),
@@ -32,7 +34,7 @@ KEPT: Final = (
 
 def install(argv: Sequence[str]) -> int:
     """`argv` are options of `corral up`. They are saved, because the unit has none."""
-    argv = argv or ["--dir", str(find_deployment(None))]
+    argv = argv or ["--dir", str(find_deployment(None, Purpose.MANAGE))]
     given = up_options.parse(argv, check_agents=False, command_name="service install")
     if given.check or given.processes or given.server or given.agent != AGENT_NAME:
         raise UsageError("a service takes none of PROCESS, --agent, --server and --check")
@@ -40,17 +42,21 @@ def install(argv: Sequence[str]) -> int:
     if installed not in (None, given.dir):
         raise UsageError(
             f"the service already runs {installed}",
-            hint=f"run `{hints.program()} service uninstall` first; it keeps the data",
+            hint=f"to change it, use --dir {shlex.quote(str(installed))}; to replace it, first run "
+            f"`{hints.program()} service uninstall`, which deletes the keys in {VARIABLES_FILE}",
         )
     configuration: Configuration = given.configuration
+    state = _read_state() if installed else {}
+    if _is_called_by_service(state):
+        _adopt_variables(given.dir, KEPT)  # an agent has only a part of the service's
     variables = _collect_variables(configuration)
-    text = unit_file.format_unit(given.dir, bridge=given.bridge)
+    origin = unit_file.read_origin() if installed else Path.cwd()
+    text = unit_file.format_unit(given.dir, bridge=given.bridge, origin=origin)
     _systemctl("show-environment")
     passwords = account_up.ask_passwords(configuration.description, given.dir)
-    if installed:
-        print("service: restarting it, which interrupts running turns", file=sys.stderr, flush=True)
-        _systemctl("stop", UNIT)
-    with lifecycle.locked(given.dir):
+    # A running service holds the lock, and reads these files only when it starts.
+    with nullcontext() if _has_process(state) else lifecycle.locked(given.dir):
+        _print_replacements(configuration, variables)
         account_up.store_passwords(passwords)
         configuration.store(save=given.save or configuration.stored != configuration.tables)
         write_private(given.dir / VARIABLES_FILE, unit_file.format_variables(variables))
@@ -61,19 +67,99 @@ def install(argv: Sequence[str]) -> int:
     _systemctl("enable", UNIT)
     os.sync()  # systemd does not flush the link that starts the unit at boot
     _warn_of_garbage_collection(configuration, variables)
-    print(f"service: installed {unit}; starting it …", file=sys.stderr, flush=True)
-    _systemctl("start", UNIT)
+    _note(f"installed {unit}")
+    return _restart_unit(state)
+
+
+def restart() -> int:
+    """Restart the service, unless it could not start with its configuration and saved variables."""
+    directory = unit_file.read_directory()
+    hint = f"run `{hints.program()} service install`"
+    if directory is None:
+        raise UsageError("the service is not installed", hint=hint)
+    if not os.access(directory / VARIABLES_FILE, os.F_OK):
+        raise UsageError(f"{directory / VARIABLES_FILE} is missing", hint=hint)
+    state = _read_state()
+    given = up_options.parse(["--dir", str(directory)], check_agents=False)
+    configuration: Configuration = given.configuration
+    _adopt_variables(directory, [*KEPT, *configuration.variable_names])
+    configuration.check_agents()
+    passwords = account_up.ask_passwords(configuration.description, directory)
+    with nullcontext() if _has_process(state) else lifecycle.locked(directory):
+        account_up.store_passwords(passwords)
+    return _restart_unit(state)
+
+
+def _restart_unit(state: Mapping[str, str]) -> int:
+    """Make one job, which systemd completes even if the stop kills this process."""
+    if _has_process(state):
+        _note("restarting it, which interrupts running turns …")
+    else:
+        _note("starting it …")
+    if _is_called_by_service(state):
+        _systemctl("restart", "--no-block", UNIT)
+        print("The service is restarting.")
+        return 0
+    _systemctl("restart", UNIT)
     return show_status()
+
+
+def _read_state() -> dict[str, str]:
+    shown = _systemctl("show", "--property=ActiveState,SubState,UnitFileState,ControlGroup", UNIT)
+    return dict(line.split("=", 1) for line in shown.splitlines())
+
+
+def _has_process(state: Mapping[str, str]) -> bool:
+    is_starting = state.get("SubState") == "start"
+    return is_starting or state.get("ActiveState") in ("active", "deactivating")
+
+
+def _is_called_by_service(state: Mapping[str, str]) -> bool:
+    """Whether this process stops with the service, as the command of one of its agents does."""
+    group = state.get("ControlGroup")
+    if not group:
+        return False
+    lines = os.fsdecode(Path("/proc/self/cgroup").read_bytes()).splitlines()
+    return any(Path(line.split(":", 2)[2]).is_relative_to(group) for line in lines)
+
+
+def _adopt_variables(directory: Path, dropped: Sequence[str]) -> None:
+    """Give this process the service's saved variables, in place of its own `dropped` ones."""
+    saved = unit_file.read_variables(directory)
+    for name in dropped:
+        os.environ.pop(name, None)
+    os.environ.update(saved)
 
 
 def _collect_variables(configuration: Configuration) -> dict[str, str]:
     """An agent's variable that this shell lacks keeps its value from the last installation."""
-    names = [name for agent in configuration.description.agents.values() for name in agent.env]
-    for name, value in unit_file.read_variables(configuration.directory).items():
-        if name in names:
-            os.environ.setdefault(name, value)
+    names = configuration.variable_names
+    unit_file.recall_variables(configuration.directory, names)
     configuration.check_agents()
     return {name: os.environ[name] for name in (*KEPT, *names) if name in os.environ}
+
+
+def _print_replacements(configuration: Configuration, variables: Mapping[str, str]) -> None:
+    agents = configuration.tables.get("agents", {})
+    for name, old in configuration.file.recall().get("agents", {}).items():
+        new = agents.get(name)
+        if new is None:
+            _note(f"this replaces the agent {name} ({_name_program(old)})")
+        elif any(old.get(key) != new.get(key) for key in PROGRAM_KEYS):
+            _note(f"agent {name}: {_name_program(new)} replaces {_name_program(old)}")
+    for name in unit_file.read_variables(configuration.directory):
+        if name not in variables and name not in KEPT:
+            _note(f"no agent uses {name} any more, so its saved value is deleted")
+
+
+def _name_program(table: Mapping[str, Any]) -> str:
+    """A command's arguments are left out, because they may hold a secret."""
+    program = next((table[key] for key in PROGRAM_KEYS if table.get(key)), "the demo agent")
+    return str(program[0] if isinstance(program, list) else program)
+
+
+def _note(message: str) -> None:
+    print(f"service: {message}", file=sys.stderr, flush=True)
 
 
 def _warn_of_garbage_collection(configuration: Configuration, variables: Mapping[str, str]) -> None:
@@ -94,8 +180,7 @@ def show_status() -> int:
     if directory is None:
         print(f"The service is not installed. Install it with: {hints.program()} service install")
         return 1
-    lines = _systemctl("show", "--property=ActiveState,SubState,UnitFileState", UNIT).splitlines()
-    state = dict(line.split("=", 1) for line in lines)
+    state = _read_state()
     print(f"{UNIT}: {state['ActiveState']} ({state['SubState']}), {state['UnitFileState']}")
     print(f"Deployment: {directory}")
     user = pwd.getpwuid(os.geteuid()).pw_name
@@ -108,6 +193,8 @@ def show_status() -> int:
         )
     if state["ActiveState"] != "active":
         print(f"It is not ready. For the cause, run: {JOURNAL}")
+        if not _has_process(state):
+            print(f"Start it with: {hints.program()} service restart")
         return 1
     print((directory / USAGE_FILE).read_text(encoding="utf-8"), end="")
     return 0
@@ -118,10 +205,16 @@ def uninstall() -> int:
     if directory is None:
         print("The service is not installed.")
         return 0
-    _systemctl("disable", "--now", UNIT)
+    is_caller_stopped = _is_called_by_service(_read_state())
+    _systemctl("disable", UNIT)
+    if not is_caller_stopped:
+        _systemctl("stop", UNIT)
     unit_file.find_path().unlink()
     (directory / VARIABLES_FILE).unlink(missing_ok=True)
-    _systemctl("daemon-reload")
+    if is_caller_stopped:
+        _systemctl("stop", "--no-block", UNIT)  # systemd unloads the unit afterwards
+    else:
+        _systemctl("daemon-reload")
     print(f"Removed the service and its {VARIABLES_FILE}. The data is kept in {directory}")
     return 0
 
@@ -140,7 +233,7 @@ def _systemctl(*words: str) -> str:
     if done.returncode == 0:
         return done.stdout
     hint = f"see {JOURNAL}"
-    if words[0] != "start":
+    if words[0] != "restart":
         hint = "log in directly, or start your systemd with: sudo loginctl enable-linger $USER"
     problem = done.stderr.strip().partition("\n")[0]
     raise UnavailableError(f"systemctl --user {words[0]} failed: {problem}", hint=hint)
@@ -155,6 +248,7 @@ def main(argv: Sequence[str]) -> int:
     actions = parser.add_subparsers(dest="action", required=True)
     actions.add_parser("install", help="start it now and at boot; takes the options of `up`")
     for action in (
+        actions.add_parser("restart", help="check its configuration, then restart or start it"),
         actions.add_parser("status", help="show its state and how to log in"),
         actions.add_parser("uninstall", help="stop and remove it, but keep its data"),
     ):
@@ -164,9 +258,9 @@ def main(argv: Sequence[str]) -> int:
             return install(argv[1:])
         given = parser.parse_args(argv)
         installed = unit_file.read_directory()
-        if given.dir and installed not in (None, given.dir.resolve()):
+        if installed and find_deployment(given.dir, Purpose.MANAGE) != installed:
             raise UsageError(f"the service runs {installed}, not {given.dir}")
-        return show_status() if given.action == "status" else uninstall()
+        return {"restart": restart, "status": show_status, "uninstall": uninstall}[given.action]()
     except SystemExit as error:
         return 64 if error.code else 0
     except (CorralError, OSError) as error:

@@ -4,7 +4,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -14,12 +14,13 @@ from corral.core.errors import UsageError
 UNIT: Final = "corral.service"
 VARIABLES_FILE: Final = "service.env"
 _MARK: Final = "X-Corral-Directory="
+_ORIGIN: Final = "X-Corral-Origin="
 _TEMPLATE: Final = """\
 # Written by `corral service install`. Make your changes with `systemctl --user edit corral`.
 [Unit]
 Description=Corral
 StartLimitIntervalSec=0
-{mark}
+{marks}
 
 [Service]
 Type=notify
@@ -50,21 +51,33 @@ def read_directory() -> Path | None:
     path = find_path()
     if not path.exists():
         return None
-    for line in files.read_text(path).splitlines():
-        if line.startswith(_MARK):
-            return Path(json.loads(line.removeprefix(_MARK)))
+    if directory := _read_mark(_MARK):
+        return directory
     raise UsageError(f"`corral service` did not write {path}", hint="remove or rename it")
 
 
-def format_unit(directory: Path, *, bridge: bool) -> str:
+def read_origin() -> Path | None:
+    """Return the directory from which the unit was installed. Release 0.4 did not record it."""
+    return _read_mark(_ORIGIN)
+
+
+def _read_mark(mark: str) -> Path | None:
+    for line in files.read_text(find_path()).splitlines():
+        if line.startswith(mark):
+            return Path(json.loads(line.removeprefix(mark)))
+    return None
+
+
+def format_unit(directory: Path, *, bridge: bool, origin: Path | None = None) -> str:
     if not str(directory).isprintable():
         raise UsageError("systemd cannot use this directory's name", hint="choose another --dir")
     words = [sys.executable, "-P", "-m", "corral.overview.main", "up", "--service"]
     words += ["--dir", str(directory), *(["--bridge"] if bridge else [])]
     command = " ".join(_quote(word).replace("$", "$$") for word in words)
     variables = re.sub(r"[*?[\\]", r"\\\g<0>", str(directory / VARIABLES_FILE))  # it is a pattern
+    marks = {_MARK: directory, _ORIGIN: origin}
     return _TEMPLATE.format(
-        mark=_MARK + json.dumps(str(directory)),
+        marks="\n".join(mark + json.dumps(str(path)) for mark, path in marks.items() if path),
         command=command.replace("%", "%%"),
         variables=variables.replace("%", "%%"),
     )
@@ -77,6 +90,13 @@ def format_variables(variables: Mapping[str, str]) -> str:
 def read_variables(directory: Path) -> dict[str, str]:
     path = directory / VARIABLES_FILE
     return files.parse_env(files.read_text(path)) if os.access(path, os.F_OK) else {}
+
+
+def recall_variables(directory: Path, names: Collection[str]) -> None:
+    """Give this process the saved value of each named variable that it lacks."""
+    for name, value in read_variables(directory).items():
+        if name in names:
+            os.environ.setdefault(name, value)
 
 
 def _quote(text: str) -> str:

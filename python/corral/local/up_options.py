@@ -6,10 +6,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from corral.core.times.recurrence import RecurrenceError, parse_when
-from corral.local import hints
+from corral.local import hints, unit_file
 from corral.local.config import accounts, flags
 from corral.local.config.description import SYNAPSE_DATABASES, needs_bridge
 from corral.local.config.file import ConfigFile, configure
+from corral.local.lookup import Purpose, find_deployment, find_service
 from corral.local.stack import location, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
@@ -36,16 +37,19 @@ def parse(
             )
     file = _read_given_file(given)
     given.bridge |= bool(given.a2a) or (file is not None and needs_bridge(file.tables))
-    kind = location.BRIDGE if given.bridge else location.UP
+    is_plain = given.processes or given.server or given.agent != AGENT_NAME
+    kind = location.BRIDGE if given.bridge else location.UP if is_plain else None
     if given.account or (file is not None and accounts.list_accounts(file.tables)):
         kind, given.bridge = location.ACCOUNT, True
-    given.dir = (given.dir or location.default_directory(kind)).resolve()
+    purpose = Purpose.CHECK if given.check else Purpose.START
+    if command_name == "service install":
+        purpose = Purpose.INSTALL
+    given.dir = find_deployment(given.dir, purpose, kind=kind, config=given.config)
     if given.print_dir:
         print(given.dir)
         parser.exit()
     location.check_restored(given.dir)
     file = file or ConfigFile.find(given.dir)
-    is_plain = given.processes or given.server or given.agent != AGENT_NAME
     given.bridge |= needs_bridge(file.tables) or bool(accounts.list_accounts(file.recall()))
     given.bridge |= not is_plain and location.has_only_bridge(given.dir)
     if given.bridge and is_plain:
@@ -58,6 +62,8 @@ def parse(
     if agents and given.agent != AGENT_NAME:
         parser.error(f"your own agent runs as {next(iter(agents))}; leave out --agent")
     given.own = agents.get(AGENT_NAME)
+    if given.check and given.dir == find_service():
+        unit_file.recall_variables(given.dir, given.configuration.variable_names)
     if check_agents:
         given.configuration.check_agents()
     for directory in {agent.directory for agent in agents.values()}:

@@ -22,6 +22,7 @@ from corral.overview.filters import ORIGINS, PAGE_DEFAULT, parse_filters
 
 WATCH_S: Final = 2.0
 UP: Final = (Path(".corral") / "up", Path(".corral") / "bridge")  # where 0.1 and 0.2 kept them
+STOPPED: Final = "deployment"  # the check that fails if a `corral up` does not run
 COLOURS: Final = {"ok": "green", "warn": "yellow", "bad": "red"}
 
 
@@ -50,7 +51,7 @@ dir_option = click.option(
     multiple=True,
     type=click.Path(path_type=Path, file_okay=False),
     help="The directory of a `corral up`; may be repeated. Default: the environment's services, "
-    "else those of a `corral up` in this directory, else the host's.",
+    "else those of a `corral up` in this directory or of `corral service`, else the host's.",
 )
 timeout_option = click.option(
     "--timeout",
@@ -70,7 +71,7 @@ def cli() -> None:
 
     status, doctor, messages, trace and console inspect the services named by COWBOY_CONFIG_DIR,
     TAMQ_SOCKET, BRIDGE_CONFIG or GATEWAY_CONFIG. Without these they use a `corral up` in the
-    current directory, or else the NixOS host's services (as root).
+    current directory or the user's service, or else the NixOS host's services (as root).
     """
 
 
@@ -88,6 +89,7 @@ def status(output: Output, chosen: tuple[Path, ...], within_s: float, watch: boo
       corral status --watch
       corral status --json
     """
+    chosen = _choose_directories(chosen)
     if not watch:
         return _print_table(output, _query_services("status", chosen, within_s), every=True)
     while True:
@@ -114,6 +116,7 @@ def doctor(output: Output, chosen: tuple[Path, ...], within_s: float, every: boo
     Example:
       corral doctor --all
     """
+    chosen = _choose_directories(chosen)
     return _print_table(output, _query_services("doctor", chosen, within_s), every=every)
 
 
@@ -194,7 +197,8 @@ def messages(
             return await Messages(readers, locate_file(directories, variables)).list_page(query)
 
     page = asyncio.run(list_page())
-    for name, error in () if output.as_json else page["unavailable"].items():
+    is_explained = output.as_json or _list_stopped(directories)
+    for name, error in () if is_explained else page["unavailable"].items():
         click.echo(printable(f"corral: {name} is unavailable: {error}"), err=True)
     output.show(page, "\n".join(format_page(page)))
     return 0 if page["read"] else EXIT_UNHEALTHY
@@ -300,8 +304,13 @@ class _Services(NamedTuple):
 def _find_services(chosen: Sequence[Path]) -> _Services:
     from corral import programs
     from corral.core.errors import UnavailableError
+    from corral.local.lookup import explain_stopped
 
-    directories = chosen or ([] if programs.find_configured(os.environ) else _find_deployments())
+    directories = _choose_directories(chosen)
+    for directory in _list_stopped(directories):
+        if not (directory / programs.ENV_FILE).exists():
+            raise explain_stopped(directory)
+        click.echo(f"corral: {explain_stopped(directory)}", err=True)  # some ledgers can be read
     variables = programs.environment(directories, os.environ)
     if here := programs.find_configured(variables):
         return _Services(here, variables, directories)
@@ -315,20 +324,29 @@ def _find_services(chosen: Sequence[Path]) -> _Services:
     )
 
 
-def _find_deployments() -> list[Path]:
-    """Return the running deployments of `corral up` in this directory, or else the stopped ones."""
+def _choose_directories(chosen: Sequence[Path]) -> tuple[Path, ...]:
+    """Return none if the services are those of the environment or of the host."""
     from corral import programs
-    from corral.local.lookup import find_service
-    from corral.local.stack import location
-    from corral.local.stack.lifecycle import running
+    from corral.core.errors import UsageError
+    from corral.local.lookup import find_deployment
 
-    places = location.candidates(location.UP, location.BRIDGE)
-    folders = [folder for folder in places if os.access(folder / programs.ENV_FILE, os.F_OK)]
-    folders = folders or find_service()
-    live = [folder for folder in folders if running(folder)]
-    if folders and not live:
-        click.echo(f"corral: `corral up` is not running in {folders[-1]}", err=True)
-    return live or folders
+    if chosen or programs.find_configured(os.environ):
+        return tuple(chosen)
+    try:
+        return (find_deployment(None),)
+    except UsageError:
+        return ()
+
+
+def _list_stopped(directories: Sequence[Path]) -> list[Path]:
+    """Without directories, look at the deployment whose `env` the shell has sourced, if any."""
+    from corral.local.lookup import is_stopped
+    from corral.local.stack.lifecycle import LOCK_FILE
+
+    config = os.environ.get("BRIDGE_CONFIG") or os.environ.get("COWBOY_CONFIG_DIR")
+    if not directories and config and os.access(Path(config).parent / LOCK_FILE, os.F_OK):
+        directories = [Path(config).parent]
+    return [directory for directory in directories if is_stopped(directory)]
 
 
 def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
@@ -336,10 +354,19 @@ def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> li
     import asyncio
 
     from corral import programs
+    from corral.local.lookup import explain_stopped
     from corral.overview import egress, host, public, units
     from corral.overview.lines import Line, lines_of
 
-    here, variables, _, of_modules = _find_services(chosen)
+    stopped = {directory: explain_stopped(directory) for directory in _list_stopped(chosen)}
+    of_stopped = [
+        Line("corral", STOPPED, "bad", one.message, one.hint, "not_serving")
+        for one in stopped.values()
+    ]
+    others = [directory for directory in chosen if directory not in stopped]
+    if stopped and not others:
+        return of_stopped
+    here, variables, _, of_modules = _find_services(others)
 
     async def ask_all() -> list[Line]:
         answers = await asyncio.gather(*(
@@ -355,7 +382,7 @@ def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> li
     checks = [units.check_units, host.check_secrets, public.check_public, egress.check_egress]
     on_host = of_modules and command == "doctor"
     of_host = [line for check in checks if on_host for line in check(variables, within_s)]
-    return of_host + asyncio.run(ask_all())
+    return of_stopped + of_host + asyncio.run(ask_all())
 
 
 def _print_table(output: Output, lines: Sequence[Any], *, every: bool) -> int:
@@ -363,7 +390,10 @@ def _print_table(output: Output, lines: Sequence[Any], *, every: bool) -> int:
     warned = sum(line.level == "warn" for line in lines)
     fields = {"healthy": not bad, "lines": [line.as_dict() for line in lines]}
     total = f"{len(lines) - bad - warned} ok, {warned} with warnings, {bad} failed"
-    output.show(fields, "\n".join([*_format_rows(lines, every=every), total]))
+    rows = [*_format_rows(lines, every=every), total]
+    if [(line.service, line.what) for line in lines] == [("corral", STOPPED)]:
+        rows = [f"{lines[0].text}; {lines[0].hint}"]
+    output.show(fields, "\n".join(rows))
     return EXIT_UNHEALTHY if bad else 0
 
 

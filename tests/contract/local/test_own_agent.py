@@ -96,8 +96,7 @@ def test_status_ignores_a_stopped_deployment_while_another_runs(reachable):
     with shell.up("--dir", ".corral/bridge", "redis"):
         pass
     stopped = shell.run("status", status=1)
-    assert "`corral up` is not running in .corral/bridge" in stopped.stderr
-    assert "scout  no daemon listens" in stopped.stdout
+    assert stopped.stdout.endswith(f"corral up --dir {reachable}/.corral/bridge\n")
     with shell.up():
         assert shell.run("status").stdout.endswith(" 0 failed\n")
 

@@ -71,7 +71,7 @@ def test_status_and_doctor_report_a_running_and_a_stopped_deployment(shell, stat
         report = json.loads(shell.run("doctor", "--dir", str(state), "--json").stdout)
         assert report["healthy"]
         assert {line["what"] for line in report["lines"]} > {"scout: disk", "scout: clock"}
-    assert "bad   cowboy  scout" in shell.run("status", "--dir", str(state), status=1).stdout
+    assert f"up --dir {state}" in shell.run("status", "--dir", str(state), status=1).stdout
     report = json.loads(shell.run("doctor", "--dir", str(state), "--json", status=1).stdout)
     assert not report["healthy"]
     assert any(line["level"] == "bad" and line["hint"] for line in report["lines"])

@@ -8,6 +8,7 @@ from typing import BinaryIO, Final
 from corral.backup import archive, create
 from corral.backup.manifest import Manifest
 from corral.core.errors import StorageError, UnavailableError, UsageError
+from corral.local import lookup
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.config import agents, description, file, last_start, toml_text
 from corral.local.config.paths import locate_files
@@ -23,11 +24,11 @@ TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")
 
 
 def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) -> Manifest:
+    if lookup.is_stopped(directory):
+        error = lookup.explain_stopped(directory)
+        raise UnavailableError(error.message, hint=f"copy its folder with cp -a, or {error.hint}")
     if not lifecycle.running(directory) or not lifecycle.default_agent(directory):
-        raise UnavailableError(
-            f"no deployment is ready in {directory}",
-            hint="start it; or, while it is stopped, copy its folder with cp -a",
-        )
+        raise UnavailableError(f"no deployment is ready in {directory}", hint="wait for its start")
     if target.resolve().is_relative_to(directory):
         raise UsageError(f"{target} is inside the deployment", hint="choose a folder outside it")
     host = LocalHost.of(Layout.read(directory))

@@ -19,6 +19,8 @@ from corral.backup.restore import RestoreRun, verify_backup
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
+from corral.local.backups.outside import list_unusable
+from corral.local.config.file import FILE_NAME
 from corral.local.servers import config_files
 from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.redis import check_socket_path, write_private
@@ -54,12 +56,25 @@ def restore(directory: Path, source: Path, tell: Tell, *, replace: bool) -> None
         os.sync()
         (directory / location.RESTORING).unlink()
         files.sync_folder(directory)
+    _report_unusable_paths(directory, tell)
+
+
+def _report_unusable_paths(directory: Path, tell: Tell) -> None:
+    """Another user or machine may lack what the settings name outside the deployment."""
+    path = directory / FILE_NAME
+    if path.exists() and (lines := list_unusable(files.read_toml(path), directory)):
+        tell(f"warning: before the start, restore these paths or change them in {path}:")
+        for line in lines:
+            tell(f"  {line}")
 
 
 def _check_target(host: LocalHost, source: Path) -> None:
     directory, major = host.layout.directory, host.layout.postgres_major
     if source.resolve().is_relative_to(directory):
         raise UsageError(f"{source} is inside the deployment", hint="move it elsewhere")
+    nearest = next(one for one in (directory, *directory.parents) if os.access(one, os.F_OK))
+    if not os.access(nearest, os.W_OK | os.X_OK):
+        raise UnavailableError(f"you cannot write to {nearest}", hint="choose another --dir")
     if lifecycle.running(directory):
         raise UsageError(
             f"`corral up` is running in {directory}",

@@ -89,6 +89,11 @@ class Configuration:
     def text(self) -> str:
         return toml_text.format_tables(_order(self.tables), NAMED_TABLES)
 
+    @property
+    def variable_names(self) -> list[str]:
+        """The variables that the agents take from the environment."""
+        return [name for agent in self.description.agents.values() for name in agent.env]
+
     def check_agents(self) -> None:
         """Raise an error if an agent cannot run."""
         for name, agent in self.description.agents.items():

@@ -1,0 +1,220 @@
+"""Which deployment a command means, and how the service restarts.
+
+`systemctl` is a stub that records its calls. tests/vm/test_install.py uses a real systemd.
+"""
+
+import json
+import os
+import shlex
+from contextlib import contextmanager
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from click.testing import CliRunner
+
+from corral.local import say, unit_file
+from corral.local.backups.outside import list_unusable
+from corral.local.lookup import find_deployment
+from corral.local.stack import lifecycle, location
+from corral.overview.main import cli
+
+SYSTEMCTL = '#!/bin/sh\nshift 2\necho "$@" >>"$0.calls"\n[ $1 != show ] || cat "$0.state"\n'
+STOPPED = "ActiveState=inactive\nSubState=dead\nUnitFileState=enabled\n"
+RUNNING = "ActiveState=active\nSubState=running\nUnitFileState=enabled\n"
+ACCOUNT = "--account @bot:example.org --allow @me:example.org --password-file password"
+
+
+def run(line, status=0, **variables):
+    with mock.patch.dict(os.environ, variables):
+        result = CliRunner().invoke(cli, shlex.split(line), catch_exceptions=False)
+    assert result.exit_code == status, result.output
+    return result
+
+
+@pytest.fixture
+def trial(tmp_path, monkeypatch):
+    """The stopped deployment that the README's trial leaves for the current directory."""
+    (tmp_path / "systemctl").write_text(SYSTEMCTL)
+    (tmp_path / "systemctl").chmod(0o755)
+    (tmp_path / "systemctl.state").write_text(STOPPED)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.delenv("CORRAL_ENTRY", raising=False)
+    monkeypatch.setattr(os, "sync", lambda: None)
+    (tmp_path / "clone").mkdir()
+    monkeypatch.chdir(tmp_path / "clone")
+    return leave_trial()
+
+
+def leave_trial():
+    directory = location.default_directory(location.BRIDGE)
+    with lifecycle.locked(directory):
+        (directory / "corral.toml").write_text('[bridge]\n[agents.scout]\ncommand = ["rev"]\n')
+        (directory / "env").write_text(f"export BRIDGE_CONFIG={directory}/bridge.json\n")
+    os.utime(directory / "lock", (1, 1))
+    return directory
+
+
+@pytest.fixture
+def served(trial):
+    """The stopped service, installed after the trial."""
+    Path("password").write_text("secret")
+    run(f"service install {ACCOUNT} --env KEY -- cat", 1, KEY="saved")
+    directory = unit_file.read_directory()
+    (directory / "usage.txt").touch()
+    return directory
+
+
+@contextmanager
+def running(served, *, has_caller=False):
+    """Yield a list, which afterwards has the jobs that systemd was given."""
+    Path("../systemctl.state").write_text(RUNNING + ("ControlGroup=/\n" if has_caller else ""))
+    calls = Path("../systemctl.calls")
+    calls.write_text("")
+    jobs = []
+    with lifecycle.locked(served):
+        yield jobs
+    jobs += [call for call in calls.read_text().splitlines() if "start" in call or "stop" in call]
+
+
+def edit(served, old, new):
+    file = served / "corral.toml"
+    file.write_text(file.read_text().replace(old, new))
+
+
+def test_install_after_a_trial_means_the_service_and_keeps_its_key(served, trial):
+    with lifecycle.locked(trial):
+        assert f"using the service in {served}" in run("service install", 1).stderr
+    assert unit_file.read_directory() == served != trial
+    assert unit_file.read_variables(served)["KEY"] == "saved"
+
+
+def test_install_with_a_new_agent_says_what_it_replaces(served):
+    printed = run("service install -- tac", 1).stderr
+    assert "agent scout: tac replaces cat" in printed
+    assert "no agent uses KEY any more" in printed
+    assert "replaces" not in run("service install", 1).stderr
+
+
+def test_install_with_flags_from_another_directory_names_dir(served, tmp_path):
+    os.chdir(tmp_path)
+    run("service install", 1)
+    printed = run("service install -- tac", 64).stderr
+    assert f"--dir {served}" in printed
+    assert "uninstall" not in printed
+    assert "tac" not in (served / "corral.toml").read_text()
+
+
+def test_other_commands_prefer_what_runs_here_and_then_the_service(served, trial, tmp_path, capsys):
+    assert find_deployment(None) == served
+    with lifecycle.locked(trial), lifecycle.locked(served):
+        assert find_deployment(None) == trial
+    assert f"using the deployment in {trial}" in capsys.readouterr().err
+    os.chdir(tmp_path)
+    assert find_deployment(None) == served
+    assert capsys.readouterr().err == ""
+    assert leave_trial() == find_deployment(None)
+
+
+def test_a_service_with_its_own_dir_belongs_to_where_it_was_installed(trial, tmp_path):
+    run("service install --dir ../own -- cat", 1)
+    assert find_deployment(None) == tmp_path / "own"
+    assert run("up --bridge --print-dir").stdout == f"{trial}\n"
+
+
+def test_without_a_service_install_takes_the_deployment_that_started_last(served):
+    run("service uninstall")
+    assert "not installed" in run("service restart", 64).stderr
+    run("service install", 1, KEY="new")
+    assert unit_file.read_directory() == served
+
+
+def test_the_services_config_file_selects_it_from_any_directory(trial, tmp_path):
+    Path("my.toml").write_text('[agents.a]\ncommand = ["cat"]\nenv = ["KEY"]\n')
+    run("service install --config my.toml", 1, KEY="saved")
+    os.chdir(tmp_path)
+    run("up --check --config clone/my.toml")
+    assert "installed" in run("service install --config clone/my.toml", 1).stderr
+
+
+def test_check_reads_the_services_file_with_its_saved_key(served, trial):
+    assert run("up --check").stdout.startswith(f"# {served}/corral.toml")
+    edit(served, "command =", "comand =")
+    assert "agents.scout.comand" in run("up --check", 78).stderr
+    assert run("up --check --bridge").stdout.startswith(f"# {trial}/corral.toml")
+
+
+@pytest.mark.parametrize("action", ["install", "restart"])
+def test_a_restart_is_one_job_and_a_typo_prevents_it(served, action):
+    with running(served) as jobs:
+        run(f"service {action}")
+        edit(served, "command =", "comand =")
+        assert "agents.scout.comand" in run(f"service {action}", 78).stderr
+    assert jobs == ["restart corral.service"]
+
+
+def test_restart_refuses_a_variable_that_only_the_shell_has(served):
+    edit(served, '"KEY"', '"OTHER"')
+    with running(served) as jobs:
+        printed = run("service restart", 64, OTHER="1").stderr
+    assert "OTHER" in printed
+    assert "service install" in printed
+    assert not jobs
+
+
+def test_install_by_an_agent_keeps_the_services_variables(served):
+    saved = unit_file.read_variables(served)
+    with running(served, has_caller=True) as jobs:
+        run("service install", KEY="the agent's", PYTHONPATH="/the/runners")
+    assert jobs == ["restart --no-block corral.service"]
+    assert unit_file.read_variables(served) == saved
+
+
+@pytest.mark.parametrize("action", ["install", "restart"])
+def test_the_service_does_not_start_in_a_folder_that_a_terminal_uses(served, action, monkeypatch):
+    monkeypatch.setattr(lifecycle, "LOCK_WAIT_S", 0.01)
+    with lifecycle.locked(served):
+        assert "another `corral up`" in run(f"service {action}", 69).stderr
+
+
+@pytest.mark.parametrize("command", ["doctor", "status"])
+def test_a_stopped_deployment_is_one_line_with_its_start_command(served, trial, command):
+    (line,) = run(command, 1).stdout.splitlines()
+    assert line.endswith("start it with: corral service restart")
+    (line,) = run(command, 1, BRIDGE_CONFIG=f"{trial}/bridge.json").stdout.splitlines()
+    assert line.endswith(f"start it with: corral up --dir {trial}")
+    report = json.loads(run(f"{command} --json --dir {served}", 1).stdout)
+    assert not report["healthy"]
+    assert [line["level"] for line in report["lines"]] == ["bad"]
+
+
+@pytest.mark.parametrize("command", ["messages", "trace 1", "backup copy"])
+def test_other_commands_name_the_start_command_too(served, command, monkeypatch):
+    monkeypatch.setattr(os, "umask", lambda mask: mask)
+    assert "start it with: corral service restart" in run(command, 69).stderr
+
+
+def test_say_names_the_start_command(served, monkeypatch, capsys):
+    monkeypatch.setattr(say, "STARTING_S", 0.01)
+    assert say.main(["hi"]) == 69
+    assert "start it with: corral service restart" in capsys.readouterr().err
+
+
+def test_a_restore_lists_the_settings_whose_paths_are_gone(tmp_path):
+    gone = str(tmp_path / "gone")
+    lost = {
+        "command": ["python3", gone],
+        "env_files": [str(tmp_path), gone],
+        "token_file": gone,
+        "projects": {"shop": {"path": gone}},
+        "mcp_servers": {"wiki": {"header_files": {"Key": gone}}},
+        "system": "/not/a/path",
+    }
+    kept = {"command": ["cat"], "working_directory": str(tmp_path / "new/work/kept")}
+    lines = list_unusable({"agents": {"lost": lost, "kept": kept}}, tmp_path / "new")
+    keys = "command env_files token_file projects.shop.path mcp_servers.wiki.header_files.Key"
+    assert lines == [
+        f"agents.lost.{key}: {gone}: No such file or directory" for key in keys.split()
+    ]
