@@ -1,8 +1,11 @@
 """`corral up` tells its user of faults, and the console explains them."""
 
 import asyncio
+import contextlib
 import json
+import os
 import shutil
+import signal
 
 import pytest
 
@@ -114,3 +117,27 @@ def test_a_failed_backup_is_reported(shell):
     shown(shell, "Fault: backup: the latest backup failed")
     shell.run("backup", str(shell.folder / "copy"))
     assert len(shown(shell, "Resolved: backup")) == 1
+
+
+@contextlib.contextmanager
+def frozen(shell, process):
+    pid = int(shell.glob(f"pids/{process}")[0].read_text())
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.parametrize(
+    ("process", "subject", "text"),
+    [
+        ("gateway", "gateway", "no response at"),
+        ("redis", "agent scout: poll a2a", ""),
+        ("daemon", "agent scout", "its cowboy daemon does not respond"),
+    ],
+)
+def test_a_frozen_service_is_reported_without_any_request(shell, process, subject, text):
+    with frozen(shell, process):
+        shown(shell, f"Fault: {subject}: {text}")
+    shown(shell, f"Resolved: {subject}\nIt was: {text}")

@@ -266,6 +266,9 @@ class BridgeStack:
             AGENT: ours,
             BRIDGE: ours | self.environment() | dict(self.options.environment),
         }
+        if self.side is not None:  # the bridge alerts on the daemons' faults
+            for variable in ("COWBOY_CONFIG_DIR", "COWBOY_RUNTIME_DIR"):
+                environments[BRIDGE][variable] = self.side.variables()[variable]
         if self.options.has_synapse:
             self.homeserver.write()
             environments[SYNAPSE] = self.homeserver.environment()
