@@ -42,7 +42,7 @@ def parameters(value) -> list[str]:
         return []
     if hasattr(value, "model_fields"):
         return [f"*{k}{'' if v.is_required() else '='}" for k, v in value.model_fields.items()]
-    if hasattr(value, "__members__"):
+    if hasattr(value, "__members__") or value is json.encoder.encode_basestring:
         return []
     try:
         found = inspect.signature(value).parameters.values()

@@ -83,6 +83,7 @@ def test_a_running_or_different_synapse_refuses_the_restore(house):
     assert not house.lib.exists()
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_link_leads_only_to_what_synapse_can_read():
     with tempfile.TemporaryDirectory() as name, tempfile.TemporaryFile() as target:

@@ -56,7 +56,7 @@ def test_unwritable_log_does_not_stop_the_service(redirection: str) -> None:
         "[logs.get('m').error('a line', n=n) for n in range(1000)];"
         "logging.getLogger('library').warning('a line'); print('goes on')"
     )
-    line = shlex.join([sys.executable, "-c", code])
+    line = shlex.join([sys.executable, "-u", "-c", code])
     done = subprocess.run(
         ["/bin/sh", "-c", f"{line} {redirection}"],
         env={**os.environ, "PYTHONPATH": str(child.REPOSITORY / "python")},

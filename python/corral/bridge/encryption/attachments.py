@@ -46,7 +46,8 @@ def to_base64(data: bytes) -> str:
 
 def from_base64(text: str) -> bytes:
     """Decode the standard or the URL-safe alphabet, with or without padding."""
-    return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
+    standard = text.replace("-", "+").replace("_", "/")
+    return base64.b64decode(standard + "=" * (-len(text) % 4))
 
 
 def _aes_ctr(key: bytes, iv: bytes, data: bytes) -> bytes:

@@ -20,13 +20,13 @@ BOUNDED = {
     "update_turn": BY_ROW,
     "finish_done": BY_ROW,
     "finish_turn": BY_ROW,
-    "open_turns": "USING INDEX turns_open (source_id=?)",
-    "parked_counts": "USING INDEX turns_parked (source_id=?)",
-    "parked_of_channel": "USING INDEX turns_parked (source_id=? AND <expr>=?)",
+    "open_turns": "INDEX turns_open (source_id=?)",
+    "parked_counts": "INDEX turns_parked (source_id=?)",
+    "parked_of_channel": "INDEX turns_parked (source_id=? AND <expr>=?)",
     "by_entry": BY_ENTRY,
     "by_message": IDENTITIES,
     "same_message": IDENTITIES,
-    "first_open": "USING INDEX turns_open (source_id=? AND incarnation=?)",
+    "first_open": "INDEX turns_open (source_id=? AND incarnation=?)",
     "purge_turns": "INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
 }
 

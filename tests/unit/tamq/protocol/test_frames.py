@@ -56,7 +56,7 @@ def test_a_frame_at_the_limit_and_one_past_it() -> None:
         (b"[1]\n", "object"),
         (b"7\n", "object"),
         (b"[" * 100_000 + b"\n", "nested"),
-        (b'{"a":' * 20_000 + b"\n", "nested"),
+        (b'{"a":' * 20_000 + b"\n", "nested|must be JSON"),  # Python 3.14 nests deeper
         (b'{"a": ' + b"1" * 5_000 + b"}\n", "JSON"),
         (b"", "JSON"),
     ],

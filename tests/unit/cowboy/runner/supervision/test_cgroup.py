@@ -91,6 +91,7 @@ def test_the_choice_gives_a_reason_either_way(tmp_path: Path) -> None:
         assert why == str(root.directory)
 
 
+@pytest.mark.suite("ci")
 def test_two_deployments_never_share_names(tmp_path: Path) -> None:
     places = [tmp_path / "one", tmp_path / "two"]
     for place in places:
@@ -111,6 +112,7 @@ def test_a_missing_cgroup_is_empty_and_counts_as_removed(tmp_path: Path) -> None
     cgroup.kill(tmp_path / "gone")
 
 
+@pytest.mark.suite("ci")
 def test_a_real_cgroup_from_join_to_removal(tmp_path: Path) -> None:
     root, why = cgroup.choose_root(tmp_path)
     if root is None:
@@ -133,6 +135,7 @@ def test_a_real_cgroup_from_join_to_removal(tmp_path: Path) -> None:
     assert not path.exists()
 
 
+@pytest.mark.suite("ci")
 def test_only_old_empty_cgroups_of_others_are_swept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
