@@ -17,10 +17,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import ConfigError
+from corral.core.http import proxies
 
 ANSWER_S: Final = 30.0
 ANSWER_MAX_BYTES: Final = 16 * 1024 * 1024
 ENV_FILE: Final = "env"
+# The bridge's proxy and certificates. People source `env`, which must not change their own proxy.
+NETWORK_FILE: Final = "network.json"
 EXPORT: Final = re.compile(r"export ([A-Z][A-Z0-9_]*)=(.*)")
 HOST_FILES: Final = {
     "BRIDGE_CONFIG": "a2a-bridge/settings.json",
@@ -106,6 +109,11 @@ def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[st
             if match is None:
                 raise ConfigError(f"{file}: line {number} is not `export NAME=value`")
             variables[match[1]] = "".join(shlex.split(match[2]))
+        with suppress(OSError, ValueError):
+            network = json.loads((directory / NETWORK_FILE).read_bytes())
+            for name in proxies.VARIABLES:
+                variables.pop(name, None)
+            variables |= network
     return variables
 
 

@@ -13,7 +13,6 @@ HOST = "matrix.corral.test"  # only the proxy can reach it
 
 @dataclass
 class Proxy:
-    authority: str
     url: str = ""
     targets: list = field(default_factory=list)
 
@@ -27,11 +26,11 @@ async def copy(reader, writer):
 
 @contextlib.asynccontextmanager
 async def https_proxy(folder, port):
-    """Every tunnel leads to the plain HTTP server at this loopback port."""
+    """Every tunnel leads to the plain HTTP server at this loopback port. Creates `ca.crt`."""
     certificates(folder, names=f"DNS:{HOST}")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(folder / "node.crt", folder / "node.key")
-    proxy, tunnels = Proxy(str(folder / "ca.crt")), []
+    proxy, tunnels = Proxy(), []
 
     async def tunnel(reader, writer):
         tunnels.append(asyncio.current_task())

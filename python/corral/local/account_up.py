@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from corral.bridge.account.discovery import discover_homeserver
+from corral.bridge.account.discovery import check_homeserver, discover_homeserver
 from corral.bridge.account.doctor import check_accounts
 from corral.bridge.account.problems import ADVICE
 from corral.bridge.ledger.database import Target
@@ -80,11 +80,8 @@ async def check_first_start(stack: BridgeStack) -> None:
         return
     if not settings.homeserver_url:
         await discover_homeserver(settings.server_name)
-    elif "versions" not in await _fetch_json(f"{settings.homeserver_url}/_matrix/client/versions"):
-        raise UnavailableError(
-            f"no Matrix homeserver responds at {settings.homeserver_url}",
-            hint="check the network, and homeserver_url (--homeserver)",
-        )
+    else:
+        await check_homeserver(settings.homeserver_url)
 
 
 def _check_secret_file(path: Path | None) -> None:

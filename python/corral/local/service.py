@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
+from corral.core.http import proxies
 from corral.local import account_up, hints, nix_store, unit_file, up_options
 from corral.local.config.file import Configuration
 from corral.local.lookup import Purpose, find_deployment
@@ -136,7 +137,8 @@ def _collect_variables(configuration: Configuration) -> dict[str, str]:
     names = configuration.variable_names
     unit_file.recall_variables(configuration.directory, names)
     configuration.check_agents()
-    return {name: os.environ[name] for name in (*KEPT, *names) if name in os.environ}
+    network = proxies.collect_variables(unit_file.read_variables(configuration.directory))
+    return {name: os.environ[name] for name in (*KEPT, *names) if name in os.environ} | network
 
 
 def _print_replacements(configuration: Configuration, variables: Mapping[str, str]) -> None:

@@ -15,6 +15,7 @@ import tomllib
 import aiohttp
 import asyncpg
 import pytest
+from yarl import URL
 
 from corral.local.servers import synapse, wait
 from corral.local.servers.matrix_client import Person
@@ -25,6 +26,7 @@ from tests.harness.bridge.encrypted_stack import Member
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import ok
 from tests.harness.console import Console
+from tests.harness.https_proxy import HOST, https_proxy
 
 BOT = "@bot:corral.test"
 WHO = ("--account", BOT, "--allow", ALICE)
@@ -320,3 +322,36 @@ def test_the_service_is_installed_with_its_account(shell):
     (command,) = re.findall("ExecStart=(.*)", (unit / "corral.service").read_text())
     words = shlex.split(command)
     assert UNUSED_URL in shell.run(*words[words.index("up") :], status=69).stderr
+
+
+@pytest.mark.timeout(600)
+async def test_a_homeserver_behind_a_proxy_with_its_own_authority(shell, server, bot, alice):
+    flags = (*WHO, "--password-file", "password", "--homeserver", f"https://{HOST}", "--", "rev")
+    (shell.folder / "corral.toml").write_text(
+        f'[bridge]\noperator = "{ALICE}"\nheartbeat_url = "https://{HOST}:444/health"\n'
+    )
+    flags = ("--config", "corral.toml", *flags)
+    plain = shell.env
+    async with https_proxy(shell.folder / "tls", URL(server.url).port) as proxy:
+        untrusting = plain | {"HTTPS_PROXY": proxy.url, "HTTP_PROXY": proxy.url}
+        shell.env = untrusting
+        refused = await asyncio.to_thread(shell.run, "up", *flags, status=69)
+        assert "TLS certificate is not trusted" in refused.stderr
+
+        shell.env = untrusting | {"SSL_CERT_FILE": "tls/ca.crt"}
+        with contextlib.ExitStack() as running:
+            await asyncio.to_thread(running.enter_context, shell.up(*flags))
+            await ask(alice, await accept_chat(alice), "stressed", "desserts")
+            shell.env = plain
+            doctor = await asyncio.to_thread(shell.run, "doctor")
+            assert doctor.stdout.endswith(" 0 failed\n")
+            await asyncio.to_thread(
+                wait.until, lambda: f"{HOST}:444" in proxy.targets, WAIT_S, "a heartbeat"
+            )
+            await asyncio.to_thread(running.close)
+        assert set(proxy.targets) == {f"{HOST}:443", f"{HOST}:444"}
+
+        shell.env = untrusting
+        refused = await asyncio.to_thread(shell.run, "up", *flags, status=78)
+        assert "TLS certificate is not trusted" in refused.stderr
+        assert "p%40ss" not in shell.run("logs", "-n", "1000").stdout

@@ -164,6 +164,16 @@ def test_restart_refuses_a_variable_that_only_the_shell_has(served):
     assert not jobs
 
 
+def test_the_service_keeps_its_proxy_until_it_is_emptied(served, monkeypatch):
+    for name in ("https_proxy", "HTTPS_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    run("service install", 1, HTTPS_PROXY="http://127.0.0.1:1")
+    run("service install", 1)
+    assert unit_file.read_variables(served)["HTTPS_PROXY"] == "http://127.0.0.1:1"
+    run("service install", 1, HTTPS_PROXY="")
+    assert "HTTPS_PROXY" not in unit_file.read_variables(served)
+
+
 def test_install_by_an_agent_keeps_the_services_variables(served):
     saved = unit_file.read_variables(served)
     with running(served, has_caller=True) as jobs:

@@ -46,8 +46,8 @@ def to_base64(data: bytes) -> str:
 
 def from_base64(text: str) -> bytes:
     """Decode the standard or the URL-safe alphabet, with or without padding."""
-    standard = text.replace("-", "+").replace("_", "/")
-    return base64.b64decode(standard + "=" * (-len(text) % 4))
+    padded = text + "=" * (-len(text) % 4)
+    return base64.b64decode(padded.replace("-", "+").replace("_", "/"))
 
 
 def _aes_ctr(key: bytes, iv: bytes, data: bytes) -> bytes:

@@ -185,8 +185,9 @@ class Synapse(ServerProcess):
 
 def answers(url: str) -> bool:
     """Whether a homeserver responds at this URL. Blocks for at most a few seconds."""
+    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
-        with urllib.request.urlopen(  # noqa: S310 - a loopback address that we chose
+        with without_proxy.open(
             f"{url}/_matrix/client/versions", timeout=ANSWER_TIMEOUT_S
         ) as response:
             return bool(response.status == 200)

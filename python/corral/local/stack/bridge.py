@@ -24,6 +24,7 @@ from corral.bridge.intake.prompts import PROMPT_DEFAULT_BYTES
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
 from corral.core.errors import ConfigError
+from corral.core.http import proxies
 from corral.core.settings import load
 from corral.local.servers import config_files, synapse, wait
 from corral.local.servers.matrix_client import MatrixError, Person
@@ -37,6 +38,7 @@ from corral.local.stack.agent_host import GatewaySide
 from corral.local.stack.gateway import responds
 from corral.local.stack.operator_env import write_exports
 from corral.local.stack.own_agent import TURN_TIMEOUT_S, OwnAgent
+from corral.programs import NETWORK_FILE
 
 POSTGRES: Final = "postgres"
 SYNAPSE: Final = "synapse"
@@ -193,6 +195,7 @@ class BridgeStack:
         write_private(self.base / "database", self.postgres.dsn("bridge"))
         exported = self.environment() | (self.side.variables() if self.side is not None else {})
         write_exports(self.base / "env", exported)
+        write_private(self.base / NETWORK_FILE, json.dumps(proxies.collect_variables()))
 
     def _webhook_port(self) -> int:
         """Senders keep the URL, so the port is kept too."""
@@ -261,10 +264,11 @@ class BridgeStack:
         }
         ours = {name: os.environ[name] for name in KEPT if name in os.environ}
         ours["PYTHONPATH"] = os.pathsep.join(path for path in sys.path if path)
+        network = proxies.collect_variables()
         environments = {
             POSTGRES: ours,
             AGENT: ours,
-            BRIDGE: ours | self.environment() | dict(self.options.environment),
+            BRIDGE: ours | network | self.environment() | dict(self.options.environment),
         }
         if self.side is not None:  # the bridge alerts on the daemons' faults
             for variable in ("COWBOY_CONFIG_DIR", "COWBOY_RUNTIME_DIR"):

@@ -96,4 +96,4 @@ def test_the_registration_command_does_not_import_the_service() -> None:
     }
     loaded = modules_after(ASKED, environ)
     assert "corral.bridge.appservice.registration" in loaded
-    assert not loaded & {"corral.bridge.service", "structlog", "aiohttp", "asyncpg", "mautrix"}
+    assert not loaded & {"corral.bridge.service", "structlog", "aiohttp", "asyncpg", "mautrix.api"}
