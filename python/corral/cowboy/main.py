@@ -94,8 +94,19 @@ def strip_aof_zeros(folder: Path) -> None:
 
 @cli.command()
 @agent_argument()
+@click.option("--directory", metavar="DIR", help="Start programs there; it may appear later.")
+@click.option("--env-file", multiple=True, metavar="FILE", help="Variables, read for each run.")
+@click.option("--env", multiple=True, metavar="NAME", help="Require this inherited variable.")
+@click.option("--append-path", metavar="DIR", help="Add this to the PATH of runs.")
 @log_level_option
-def runner(agent: str, log_level: str) -> int:
+def runner(
+    agent: str,
+    log_level: str,
+    directory: str | None = None,
+    env_file: tuple[str, ...] = (),
+    env: tuple[str, ...] = (),
+    append_path: str | None = None,
+) -> int:
     """Run an agent's runner.
 
     The runner starts the agent's processes. They keep running when the daemon restarts.
@@ -109,19 +120,27 @@ def runner(agent: str, log_level: str) -> int:
     logs.configure("cowboy-runner", level=log_level)
     from corral.cowboy.runner import main as service
     from corral.cowboy.runner.configured import build_plans
-    from corral.cowboy.runner.environment import for_runs
+    from corral.cowboy.runner.environment import Inheritance, for_runs
 
     settings = settings_of_host()
     sources = settings.load_sources(agent)
-    inherited = for_runs(os.environ) if settings.runs_inherit else {}
+    inheritance = Inheritance(
+        given=for_runs(os.environ) if settings.runs_inherit else {},
+        env_files=[Path(file) for file in env_file],
+        required=env,
+        path_suffix=append_path,
+        directory=Path(directory) if directory else None,
+    )
+    post_socket = settings.reply_socket(agent).absolute()
     return service.main(
         service.RunnerOptions(
             agent=agent,
-            plans=build_plans(sources, inherited, settings.reply_socket(agent).absolute()),
+            plans=build_plans(sources, inheritance.variables, post_socket),
             socket=settings.runner_socket(agent),
             runs=settings.runs_path(agent),
             daemon_uid=settings.daemon_uid(),
             channels=settings.channels_path(agent),
+            inheritance=inheritance,
         )
     )
 

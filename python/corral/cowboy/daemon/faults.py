@@ -1,4 +1,4 @@
-"""Find the faults that a working daemon can have: a failing agent and a nearly full disk."""
+"""Find the faults that a working daemon can have: a failing or incomplete agent, a full disk."""
 
 import asyncio
 import contextlib
@@ -13,6 +13,7 @@ from corral.core.errors import CorralError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import NOTICES, Outcome
+from corral.cowboy.runner.report import read_report
 
 SQL: Final = load_sql("corral.cowboy", "sql/inquiry.sql")
 FAILURES: Final = (Outcome.FAILED, *health.FAILED_OUTCOMES, *health.UNUSABLE_OUTCOMES)
@@ -43,7 +44,15 @@ class Faults:
                 with contextlib.suppress(CorralError):  # the source's state reports that
                     await self._count_failed_runs(source)
                     self._done[source] = done
-        return [finding for finding in (*self.failing.values(), self.disk) if finding]
+        found = [*await self._read_runner_faults(), *self.failing.values(), self.disk]
+        return [finding for finding in found if finding]
+
+    async def _read_runner_faults(self) -> list[Finding]:
+        daemon = self._daemon
+        if daemon.runner is None:
+            return []
+        report = await asyncio.to_thread(read_report, daemon.settings.runner_socket(daemon.agent))
+        return report.faults
 
     async def _count_failed_runs(self, source: str) -> None:
         def read(connection: sqlite3.Connection) -> list[tuple[str, str, str | None]]:

@@ -13,6 +13,7 @@ from corral.core.errors import ConfigError, CorralError
 from corral.core.files import read_config
 from corral.cowboy.doctor.commands import DEFAULT_PATH
 from corral.cowboy.doctor.facts import DiskFact, FileFact, LedgerFile, NamespaceFacts
+from corral.cowboy.runner.report import read_report
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams import netns
 
@@ -41,9 +42,12 @@ def unit_settings(settings: CowboySettings, agent: str) -> CowboySettings:
 
 
 def search_path(settings: CowboySettings, agent: str) -> str | None:
-    """Return the PATH of the agent's runs, or None if they inherit it, as from a NixOS unit."""
-    from_unit = os.path.lexists(settings.config_dir / agent / "settings.json")
-    return None if from_unit or settings.runs_inherit else DEFAULT_PATH
+    """Return the PATH of the agent's runs, or None if it is unknown or a NixOS unit's."""
+    if os.path.lexists(settings.config_dir / agent / "settings.json"):
+        return None
+    if reported := read_report(settings.runner_socket(agent)).search_path:
+        return reported
+    return None if settings.runs_inherit else DEFAULT_PATH
 
 
 # ---------------------------------------------------------------- files and disks

@@ -1,5 +1,6 @@
 """Convert `sources.json` into the runner's plans."""
 
+from collections import ChainMap
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -26,17 +27,17 @@ def build_plans(
 ) -> dict[str, Plan]:  # fmt: skip
     """Return each source's plan by name. ``inherited`` is added to the runs' environment.
 
-    Raises `ConfigError` naming the key.
+    If it is a dict, the plans follow its later changes. Raises `ConfigError` naming the key.
     """
-    given = dict(inherited or {})
-    posting = given | ({POST_SOCKET_VARIABLE: str(post_socket)} if post_socket else {})
+    given = ChainMap(inherited if isinstance(inherited, dict) else dict(inherited or {}))
+    posting = given.new_child({POST_SOCKET_VARIABLE: str(post_socket)} if post_socket else {})
     return {
         name: _build_plan(name, source, posting if source.late_output else given)
         for name, source in sources.sources.items()
     }
 
 
-def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -> Plan:
+def _build_plan(name: str, source: SourceConfig, inherited: ChainMap[str, str]) -> Plan:
     runner = source.runner
     if runner.reply_max_bytes > REPLY_MAX_BYTES_LIMIT:
         raise ConfigError(
@@ -58,7 +59,7 @@ def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -
         return AcpPlan(
             **runner.model_dump(exclude={"kind", "environment", "reply_max_bytes", *_VOICE_KEYS}),
             voice=voice,
-            environment={**inherited, **runner.environment},
+            environment=inherited.new_child(runner.environment),
             output=OutputRules(False, runner.reply_max_bytes, source.attachments_max_bytes),
             progress=source.progress,
             schedule_tool=source.schedule_tool,
@@ -67,7 +68,7 @@ def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -
         )
     return ExecPlan(
         command=runner.command,
-        environment={**inherited, **runner.environment},
+        environment=inherited.new_child(runner.environment),
         turn_timeout_s=runner.turn_timeout_s,
         output=OutputRules(
             runner.output == "json", runner.reply_max_bytes, source.attachments_max_bytes

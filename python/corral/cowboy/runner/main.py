@@ -11,17 +11,21 @@ import gc
 import os
 import signal
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core import logs
 from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
 from corral.core.system import sockets
+from corral.core.text import storable
 from corral.cowboy.runner import protocol
 from corral.cowboy.runner.active_runs import RunTable
+from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.plan import Plan
+from corral.cowboy.runner.prerequisites import find_missing
 from corral.cowboy.runner.protocol import Welcome
+from corral.cowboy.runner.report import FAULTS_MAX, Report, write_report
 from corral.cowboy.runner.server import RunnerServer, lock
 from corral.cowboy.runner.starter import Starter
 from corral.cowboy.runner.supervision import cgroup as cgroups
@@ -35,6 +39,7 @@ EXIT_INTERNAL = 70
 # How long a stopping runner waits for the daemon to commit held results.
 STOP_LINGER_S = 2.0
 REAP_PAUSE_S = 0.05
+REPORT_INTERVAL_S = 5.0
 
 _log = logs.get("cowboy.runner")
 
@@ -55,6 +60,7 @@ class RunnerOptions:
     daemon_uid: int | None = None
     use_cgroups: bool = True
     channels: Path | None = None  # the setting `channels_dir`
+    inheritance: Inheritance = field(default_factory=Inheritance)
 
 
 def main(options: RunnerOptions) -> int:
@@ -80,6 +86,7 @@ class _Runner:
         self._changed = asyncio.Event()
         self._failed = False
         self._reaping = False
+        self._reported: Report | None = None
 
     async def serve(self) -> int:
         loop = asyncio.get_running_loop()
@@ -90,8 +97,15 @@ class _Runner:
         cgroup_root = self._choose_cgroup()
         never_went = await recover(self._store, boot, cgroup_root)
         options = self._options
+        self._report_prerequisites(loop)
         starter = Starter(
-            options.agent, options.plans, self._store, boot, cgroup_root, options.channels
+            options.agent,
+            options.plans,
+            self._store,
+            boot,
+            cgroup_root,
+            options.channels,
+            options.inheritance,
         )
         server = self._create_server(boot)
         runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
@@ -173,6 +187,20 @@ class _Runner:
             if pid not in leaders:
                 with contextlib.suppress(ChildProcessError):
                     os.waitpid(pid, os.WNOHANG)
+
+    def _report_prerequisites(self, loop: asyncio.AbstractEventLoop) -> None:
+        loop.call_later(REPORT_INTERVAL_S, self._report_prerequisites, loop)
+        options = self._options
+        faults = find_missing(options.plans.values(), options.inheritance)[:FAULTS_MAX]
+        search_path = storable(options.inheritance.variables.get("PATH", ""))
+        report = Report(search_path=search_path, faults=faults)
+        if report == self._reported:
+            return
+        with contextlib.suppress(OSError):  # on a full disk, the next check tries again
+            write_report(options.socket, report)
+            self._reported = report
+            for fault in faults:
+                _log.warning("prerequisite_missing", why=fault.text)
 
     def _ping_watchdog(self, loop: asyncio.AbstractEventLoop) -> None:
         interval_s = self._notifier.watchdog_interval_s

@@ -13,6 +13,7 @@ from corral.cowboy.runner.protocol import REPLY_OUTCOMES, RunOutcome, RunResult
 
 SIGKILL = 9
 TAIL_MAX_BYTES = 4096
+FOLDER_MISSING = "its working directory is missing or unusable; ask the operator"
 
 _CRASHES = frozenset({RunOutcome.EXIT_NONZERO, RunOutcome.AGENT_ERROR, RunOutcome.START_FAILED})
 

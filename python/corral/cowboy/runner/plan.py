@@ -4,6 +4,7 @@ import os
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from corral.core.ids import digest
@@ -111,6 +112,12 @@ class AcpPlan:
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan
+
+
+def build_search_path(plan: ExecPlan | AcpPlan, directory: str | Path | None) -> str:
+    """Return the agent's PATH, with its relative entries resolved against `directory`."""
+    path = plan.environment.get("PATH") or DEFAULT_ENVIRONMENT[b"PATH"].decode()
+    return ":".join(str(Path(directory or "", entry)) for entry in path.split(":"))
 
 
 def session_uuid(session: str) -> str:

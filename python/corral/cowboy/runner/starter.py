@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from corral.core import logs
+from corral.core.errors import CorralError
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
@@ -14,6 +15,8 @@ from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.run import AcpRun
 from corral.cowboy.runner.acp.workspaces.provenance import Activity
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
+from corral.cowboy.runner.environment import Inheritance
+from corral.cowboy.runner.outcome import FOLDER_MISSING
 from corral.cowboy.runner.plan import (
     AcpPlan,
     EchoPlan,
@@ -24,6 +27,7 @@ from corral.cowboy.runner.plan import (
     agent_environment,
     run_environment,
 )
+from corral.cowboy.runner.prerequisites import is_usable_folder
 from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunnerEvent
 from corral.cowboy.runner.run import EchoRun, ExecRun
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot
@@ -69,13 +73,15 @@ class Starter:
         boot: str,
         cgroup_root: CgroupRoot | None,
         channels: Path | None = None,
+        inheritance: Inheritance | None = None,
     ) -> None:
+        self._inheritance = inheritance or Inheritance()
         self._agent = agent
         self._plans = plans
         self._store = store
         self._channels = channels
         self._warned_of_channels = False
-        self._launcher = Launcher(store, boot, cgroup_root)
+        self._launcher = Launcher(store, boot, cgroup_root, self._inheritance.directory)
         spare_fds = self._launcher.nofile_hard - FDS_RESERVED
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
         activity = Activity()  # sources can share a directory
@@ -84,11 +90,8 @@ class Starter:
             for source, plan in plans.items()
             if isinstance(plan, AcpPlan) and channels is not None
         }
-        self._secrets = {
-            source: Secrets(plan.environment)
-            for source, plan in plans.items()
-            if isinstance(plan, ExecPlan) and plan.redact_secrets
-        }
+        self._secrets: dict[str, Secrets] = {}  # by source
+        self._variables: dict[str, str] = {}  # from which they were collected
         self._transcribers = {
             source: Transcriber(
                 plan.voice, plan.environment, self._launcher, self._scratch(channels)
@@ -188,10 +191,20 @@ class Starter:
         on_over: Callable[[], None], on_progress: Callable[[Progress], None],
     ) -> tuple[ExecRun | AcpRun, RunRecord]:  # fmt: skip
         if isinstance(plan, ExecPlan):
+            self._reload_variables()
             return self._start_exec(plan, request, record, on_over)
+        if request.approval is None:  # an answer starts no process
+            self._reload_variables()
         pool = self._pool_for(request)
         self._store.save(record)
         return AcpRun(pool, request, on_over, on_progress), record
+
+    def _reload_variables(self) -> None:
+        try:
+            self._inheritance.reload()
+        except CorralError as error:
+            reason = "a secret file or variable is missing or unusable; ask the operator"
+            raise RefusedError(reason) from error
 
     def _pool_for(self, request: PrepareRequest) -> Pool:
         pool = self._pools.get(request.source)
@@ -211,6 +224,9 @@ class Starter:
         record: RunRecord,
         on_over: Callable[[], None],
     ) -> tuple[ExecRun, RunRecord]:
+        directory = self._inheritance.directory
+        if directory is not None and not is_usable_folder(directory):
+            raise RefusedError(FOLDER_MISSING)
         environment = run_environment(plan, self._agent, request, record.token)
         files, variables = self._create_files(request, record.token)
         exceeded = self._launcher.limits.watch()
@@ -222,9 +238,17 @@ class Starter:
             if files is not None:
                 files.remove()
             raise
-        known = self._secrets.get(request.source)
+        known = self._collect_secrets(request.source, plan) if plan.redact_secrets else None
         run = ExecRun(plan, request.prompt, child, containment, on_over, files, exceeded, known)
         return run, record
+
+    def _collect_secrets(self, source: str, plan: ExecPlan) -> Secrets:
+        if self._variables != self._inheritance.variables:
+            self._variables = dict(self._inheritance.variables)
+            self._secrets.clear()
+        if source not in self._secrets:
+            self._secrets[source] = Secrets(plan.environment)
+        return self._secrets[source]
 
     def _create_files(
         self, request: PrepareRequest, token: str

@@ -42,8 +42,7 @@ class Transcriber:
     ) -> None:
         self.plan = plan
         self.leaders: set[int] = set()
-        names = (*INHERITED, *plan.variables)
-        self._environment = {name: environment[name] for name in names if name in environment}
+        self._environment = environment
         self._launcher, self._scratch = launcher, scratch.absolute()
 
     async def hear(
@@ -77,9 +76,9 @@ class Transcriber:
         self, path: Path, token: str, timeout_s: float, stop: asyncio.Event
     ) -> RunResult:
         rules = OutputRules(False, TRANSCRIPT_MAX_BYTES)
-        plan = ExecPlan(
-            (*(self.plan.command or ()), str(path)), self._environment, timeout_s, rules
-        )
+        names = (*INHERITED, *self.plan.variables)
+        variables = {name: value for name, value in self._environment.items() if name in names}
+        plan = ExecPlan((*(self.plan.command or ()), str(path)), variables, timeout_s, rules)
         given = {os.fsencode(name): os.fsencode(value) for name, value in plan.environment.items()}
         environment = {**DEFAULT_ENVIRONMENT, **given, TOKEN_VARIABLE: token.encode()}
         record = self._launcher.record(f"transcriber-{token}", 1, token).at(RecordPhase.WENT)

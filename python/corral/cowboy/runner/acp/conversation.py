@@ -47,7 +47,7 @@ from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces import workspace
 from corral.cowboy.runner.acp.workspaces.projects import Order, parse_order
 from corral.cowboy.runner.directories import Channel, remove_tree
-from corral.cowboy.runner.outcome import End
+from corral.cowboy.runner.outcome import FOLDER_MISSING, End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 from corral.cowboy.runner.spool import Spool
@@ -138,6 +138,10 @@ class Conversation:
         self._follow_up: PrepareRequest | None = None
         self._instructed = plan.linked_files != "offer"
         self._mcp_servers: list[dict[str, object]] = []
+        self._mcp_capabilities: dict[str, Any] = {}
+        self._mcp_missing: list[str] = []
+        self._directory_id: tuple[int, int] | None = None  # when the process started
+        self._variables = dict(plan.environment)
         self.schedules = ScheduleTool(channel)
         self._settings = SessionSettings(plan, channel, self._call_in_session)
         self._chat = chats.Chat()
@@ -147,6 +151,25 @@ class Conversation:
         self._own_cycle: Literal["possible", "ended", "none"] = "none"  # see `_note_cycle_end`
         spool = spool or Spool(agent, "", channel.directory.parent)
         self.late = late_output.LateOutput(plan, spool, self._new_transcript, self.take_cost_micros)
+
+    def is_outdated(self) -> bool:
+        """Whether a new process would get another directory, other variables or more servers."""
+        if self._directory_id != self._identify_directory():
+            return True
+        if self.late.working or self.undelivered:  # the rest is not worth losing work
+            return False
+        if self._variables != self._plan.environment:
+            return True
+        capabilities = self._mcp_capabilities
+        return any(mcp.is_available(self._plan, name, capabilities) for name in self._mcp_missing)
+
+    def _identify_directory(self) -> tuple[int, int] | None:
+        """A process stays in its directory when that is renamed, deleted or mounted over."""
+        try:
+            status = self._cwd.stat()
+        except OSError:
+            return None
+        return status.st_dev, status.st_ino
 
     def take_cost_micros(self) -> int:
         return self._settings.take_cost_micros()
@@ -407,11 +430,14 @@ class Conversation:
 
         self._channel.create()
         if not self._cwd.is_dir():
-            raise AgentError(RunOutcome.START_FAILED, "working_directory does not exist")
+            raise AgentError(RunOutcome.START_FAILED, FOLDER_MISSING)
+        self._directory_id = self._identify_directory()
         self.workplace.provenance.restore()
         self._settings.restore_usage()
         token = secrets.token_hex(16)
-        environment = agent_environment(self._plan, self._agent, request, token)
+        # The variables that `secrets` knows, even if a file has changed since.
+        plan = replace(self._plan, environment=self._variables)
+        environment = agent_environment(plan, self._agent, request, token)
         environment[b"CORRAL_CHANNEL_DIR"] = bytes(self._channel.directory)
         memory.configure(environment, shared=self._plan.shared_memory)
         environment[b"PWD"] = bytes(self._cwd)
@@ -452,12 +478,14 @@ class Conversation:
             self.transcript.note(sentence)
 
     def _describe_mcp_servers(self, capabilities: dict[str, Any]) -> None:
+        self._mcp_capabilities = capabilities
         if self._plan.schedule_tool and SERVER_NAME not in self._plan.mcp_servers:
             self._mcp_servers.append(self.schedules.describe_server())
         for name in self._plan.mcp_servers:
             try:
                 self._mcp_servers.append(mcp.describe_server(self._plan, name, capabilities))
             except mcp.ServerError as error:
+                self._mcp_missing.append(name)
                 why = str(error.__cause__ or error)
                 _log.warning("mcp_server_unavailable", server=name, why=why)
                 self.transcript.note(f"The MCP server {name} is not available: {error}.")

@@ -8,7 +8,7 @@ from typing import Any
 
 from corral.core import files
 from corral.core.errors import CorralError
-from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT, AcpPlan
+from corral.cowboy.runner.plan import AcpPlan, build_search_path
 
 # Agents put a server's variables on command lines, so the server's own process reads its secrets.
 _EXEC_WITH_SECRETS = """
@@ -55,8 +55,16 @@ def describe_server(plan: AcpPlan, name: str, capabilities: Mapping[str, Any]) -
     return {"name": name, "type": transport, "url": server["url"], "headers": pairs}
 
 
+def is_available(plan: AcpPlan, name: str, capabilities: Mapping[str, Any]) -> bool:
+    try:
+        describe_server(plan, name, capabilities)
+    except ServerError:
+        return False
+    return True
+
+
 def _describe_program(plan: AcpPlan, server: Mapping[str, Any]) -> dict[str, object]:
-    path = plan.environment.get("PATH") or DEFAULT_ENVIRONMENT[b"PATH"].decode()
+    path = build_search_path(plan, plan.working_directory)
     program = shutil.which(server["command"], path=path)
     if program is None:
         raise ServerError("its program was not found")

@@ -85,7 +85,7 @@ class Pool:
             return None
         channel = Channel(self._channels, request.session, self._scope)
         if warm := self._open.get(request.session):
-            if warm.question is not None or not self._ends_session(warm, channel, request):
+            if warm.question is not None or not self._needs_new_process(warm, channel, request):
                 self._unclaimed.pop(warm).cancel()
                 return warm
             self.retire(warm)
@@ -173,7 +173,11 @@ class Pool:
         open_id = question.approval_id.encode() if question else None
         return request.approval not in (None, open_id)
 
-    def _ends_session(self, warm: Conversation, channel: Channel, request: PrepareRequest) -> bool:
+    def _needs_new_process(
+        self, warm: Conversation, channel: Channel, request: PrepareRequest
+    ) -> bool:
+        if warm.is_outdated():
+            return True
         order = parse_order(request.prompt)
         if order.clears or not order.project:
             return order.clears

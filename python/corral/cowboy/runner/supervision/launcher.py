@@ -23,10 +23,17 @@ class Launched(NamedTuple):
 
 
 class Launcher:
-    """Starts the processes of exec runs and of ACP agents."""
+    """Starts the processes of exec runs and of ACP agents, by default in `directory`."""
 
-    def __init__(self, store: RecordStore, boot: str, root: cgroup.CgroupRoot | None) -> None:
+    def __init__(
+        self,
+        store: RecordStore,
+        boot: str,
+        root: cgroup.CgroupRoot | None,
+        directory: Path | None = None,
+    ) -> None:
         self.store = store
+        self._directory = directory
         self.limits = cgroup.LimitEvents.of_this_process()
         self._nofile_soft, self.nofile_hard = spawn.raise_nofile_limit()
         self._boot = boot
@@ -49,7 +56,9 @@ class Launcher:
         path = None if self._root is None else self._root.create(record.token)
         child: spawn.Child | None = None
         try:
-            child = spawn.spawn(command, environment, path, self._nofile_soft, cwd)
+            child = spawn.spawn(
+                command, environment, path, self._nofile_soft, cwd or self._directory
+            )
             record = record._replace(
                 pid=child.pid,
                 start_ticks=child.start_ticks,

@@ -12,6 +12,8 @@ import pytest
 from corral.core.wire.chats import Chat
 from corral.cowboy.runner.active_runs import RunTable
 from corral.cowboy.runner.configured import build_plans
+from corral.cowboy.runner.environment import Inheritance
+from corral.cowboy.runner.prerequisites import find_missing
 from corral.cowboy.runner.protocol import Finished, Go, Late, Prepared, Refused
 from corral.cowboy.runner.starter import Starter
 from corral.cowboy.runner.supervision import launcher, processes
@@ -37,7 +39,7 @@ class Runner:
         (folder / "decisions").touch()
         os.mkfifo(folder / "continue")
 
-    async def start(self, *, late_output=False, **settings):
+    async def start(self, *, late_output=False, env_files=(), directory=None, **settings):
         """Start, or restart, with these settings of the source's `runner`."""
         await self.stop()
         config = sources(**{"kind": "acp", "command": STUB, **settings})
@@ -50,8 +52,12 @@ class Runner:
             "DECISIONS": str(self.folder / "decisions"),
             "CONTINUE": str(self.folder / "continue"),
         }
-        plans = build_plans(config, inherited)
-        self._starter = Starter(AGENT, plans, self.store, processes.boot_id(), None, self.channels)
+        inheritance = Inheritance(inherited, env_files, directory=directory)
+        plans = build_plans(config, inheritance.variables)
+        self.list_missing = lambda: [one.check for one in find_missing(plans.values(), inheritance)]
+        self._starter = Starter(
+            AGENT, plans, self.store, processes.boot_id(), None, self.channels, inheritance
+        )
         self._starter.send_late_output(self._events.put_nowait)
         self.table = RunTable(self._starter, self.store, {}, self._events.put_nowait, lambda: None)
 
