@@ -165,7 +165,7 @@ class AgentLab(contextlib.ExitStack):
     def command(self, *argv):
         """Return a command line that becomes `argv` inside, in the caller's working directory.
 
-        Of the caller's environment, only CORRAL_*, COWBOY_*, TAMQ_* and *_AUTO_MEMORY are kept.
+        Of the caller's environment, only the variables that Corral sets are kept.
         """
         return [str(self.root / "enter"), *map(str, argv)]
 
@@ -182,6 +182,11 @@ class AgentLab(contextlib.ExitStack):
 
     def last_model(self):
         return [one["model"] for one in self._read_log() if one["role"] != "housekeeping"][-1]
+
+    def list_keys(self, since):
+        """Return the API keys of the requests after the first `since`."""
+        entries = self._read_log()[since:]
+        return {key.removeprefix("Bearer ") for entry in entries for key in entry["keys"]}
 
     def count_requests(self):
         return len(self._read_log())
@@ -277,7 +282,7 @@ class AgentLab(contextlib.ExitStack):
         write_script(
             self.root / "enter",
             "for name in $(compgen -e); do",
-            "  case $name in CORRAL_* | COWBOY_* | TAMQ_* | PWD | *_AUTO_MEMORY) ;;",
+            "  case $name in CORRAL_* | COWBOY_* | TAMQ_* | PWD | CODEX_PATH | *_AUTO_MEMORY) ;;",
             '  *) unset "$name" ;; esac',
             "done",
             "export " + shlex.join(f"{k}={v}" for k, v in self._environment.items()),

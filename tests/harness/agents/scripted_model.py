@@ -211,6 +211,7 @@ def gemini_events(response):
     yield gemini_event({"text": ""}, finishReason="STOP")
 
 
+KEY_HEADERS = ("Authorization", "X-Api-Key", "X-Goog-Api-Key")
 STREAMS = {
     "/messages": anthropic_events,
     "/responses": responses_events,
@@ -223,7 +224,8 @@ class Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def do_GET(self):
-        self.send_json({}, 404)
+        self.protocol_version = "HTTP/1.1"
+        self.send_json({}, 426 if "Upgrade" in self.headers else 404)  # Codex then uses plain HTTP
 
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -243,8 +245,10 @@ class Handler(BaseHTTPRequestHandler):
         if not tools or "format" in (body.get("text") or {}) or "SUGGESTION MODE" in text:
             role = "housekeeping"  # the agent's own request, such as for a title
         model = body.get("model") or self.path
+        keys = [self.headers[name] for name in KEY_HEADERS if name in self.headers]
+        entry = {"role": role, "text": text, "model": model, "keys": keys}
         with (directory / "requests.jsonl").open("ab", buffering=0) as log:
-            log.write(json.dumps({"role": role, "text": text, "model": model}).encode() + b"\n")
+            log.write(json.dumps(entry).encode() + b"\n")
         if role == "housekeeping":
             self.respond(Response(["A title"]), body)
             return

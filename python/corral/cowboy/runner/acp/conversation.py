@@ -20,6 +20,7 @@ from corral.cowboy.runner.acp import (
     errors,
     gemini,
     late_output,
+    logins,
     mcp,
     memory,
     session,
@@ -440,6 +441,7 @@ class Conversation:
         environment = agent_environment(plan, self._agent, request, token)
         environment[b"CORRAL_CHANNEL_DIR"] = bytes(self._channel.directory)
         memory.configure(environment, shared=self._plan.shared_memory)
+        logins.configure_codex(plan.command, environment, self._channel.directory.parent)
         environment[b"PWD"] = bytes(self._cwd)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
         launched = self._launcher.launch(record, self._plan.command, environment, self._cwd)
@@ -470,7 +472,7 @@ class Conversation:
             params={"cwd": str(self._cwd), "mcpServers": self._mcp_servers},
             count_replayed=lambda: self._updates_ignored,
         )
-        self._session_id, lost = await opener.open(hello, self._plan.environment)
+        self._session_id, lost = await opener.open(hello, self._variables)
         if lost:
             _log.warning("session_not_restored", session=self._channel.directory.name)
             self.transcript.note("The agent could not restore the earlier conversation.")

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from corral.core.crashpoints import crashpoint
-from corral.cowboy.runner.acp import crashpoints
+from corral.cowboy.runner.acp import crashpoints, logins
 from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
 from corral.cowboy.runner.acp.session import Selectors
 from corral.cowboy.runner.acp.shapes import as_list, as_object
@@ -46,6 +46,7 @@ class SessionOpener:
             method = _find_key_method(hello.get("authMethods"), environment)
             if method is None:
                 raise
+            logins.protect_saved_login(method, environment)
             await self.call("authenticate", methodId=method)
             return await self._load_or_create(capabilities)
 
