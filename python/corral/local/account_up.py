@@ -67,13 +67,19 @@ def store_passwords(passwords: Mapping[Path, str]) -> None:
         write_private(path, password + "\n")
 
 
-async def check_first_start(stack: BridgeStack) -> None:
+def has_been_ready(directory: Path) -> bool:
+    return os.access(directory / RECORD_FILE, os.F_OK)
+
+
+async def check_first_start(stack: BridgeStack, *, is_service: bool = False) -> None:
     """Fail before anything starts if a new account lacks its secret or its homeserver."""
     settings, known = stack.settings, _read_record(stack)
     url = urlsplit(settings.homeserver_url)
     if url.scheme == "http" and url.hostname not in LOOPBACK_HOSTS:
         _warn(f"{settings.homeserver_url} has no HTTPS, so passwords and tokens travel unencrypted")
     new = [agent for agent in settings.agents.values() if agent.account not in known]
+    if is_service and len(new) < len(settings.agents):
+        return  # the other accounts must run, and the bridge reports this one
     for agent in new:
         _check_secret_file(agent.account_password_file or agent.account_token_file)
     if not new:

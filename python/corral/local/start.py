@@ -78,7 +78,7 @@ async def _serve(parts: Parts, mode: Mode) -> None:
     bridge = parts.bridge
     agents = parts.agents
     if bridge:
-        await _prepare_bridge(bridge)
+        await _prepare_bridge(bridge, mode)
     if agents:
         if bridge:
             _print_starting(", ".join(parts.processes))
@@ -105,9 +105,9 @@ async def _serve(parts: Parts, mode: Mode) -> None:
         await mode.stay(resident)
 
 
-async def _prepare_bridge(stack: BridgeStack) -> None:
+async def _prepare_bridge(stack: BridgeStack, mode: Mode) -> None:
     if not stack.options.has_synapse:
-        await account_up.check_first_start(stack)
+        await account_up.check_first_start(stack, is_service=mode.is_service)
     for name in stack.processes:
         if name != POSTGRES:
             await ports.wait_until_free(stack.port(name), name)

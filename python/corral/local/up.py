@@ -109,7 +109,9 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
             text = f"# {given.configuration.file.path}\n{given.configuration.text}"
             sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
             return 0
-        passwords = account_up.ask_passwords(given.configuration.description, given.dir)
+        passwords = {}
+        if not (given.service and account_up.has_been_ready(given.dir)):
+            passwords = account_up.ask_passwords(given.configuration.description, given.dir)
     except SystemExit as error:
         return 64 if error.code else 0
     except CorralError as error:

@@ -49,7 +49,8 @@ def parse(
         print(given.dir)
         parser.exit()
     location.check_restored(given.dir)
-    file = file or ConfigFile.find(given.dir)
+    is_unattended = check_agents and given.service and not (given.check or given.save)
+    file = file or ConfigFile.find(given.dir, may_use_copy=is_unattended)
     given.bridge |= needs_bridge(file.tables) or bool(accounts.list_accounts(file.recall()))
     given.bridge |= not is_plain and location.has_only_bridge(given.dir)
     if given.bridge and is_plain:
@@ -65,7 +66,7 @@ def parse(
     if given.check and given.dir == find_service():
         unit_file.recall_variables(given.dir, given.configuration.variable_names)
     if check_agents:
-        given.configuration.check_agents()
+        given.configuration.check_agents(only_warn=is_unattended)
     for directory in {agent.directory for agent in agents.values()}:
         location.warn_if_inside(given.dir, directory)
     return given

@@ -18,7 +18,7 @@ from corral.programs import NETWORK_FILE
 
 # Each start creates these again, or another part of the backup has them.
 TRANSIENT: Final = (
-    "lock", "env", "database", "usage.txt", file.LINK_NAME, f"{REPLACED}*", "pg",
+    "lock", "env", "database", "usage.txt", file.LINK_NAME, file.COPY_NAME, f"{REPLACED}*", "pg",
     "synapse/synapse.*", "synapse/media", "synapse/signing.key", NETWORK_FILE,
 )  # fmt: skip
 TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")

@@ -11,13 +11,13 @@ import os
 import re
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Self
 
 from corral.core import files
-from corral.core.errors import ConfigError
+from corral.core.errors import ConfigError, CorralError
 from corral.local.config import accounts, description, flags, last_start, toml_text
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
@@ -29,6 +29,7 @@ from corral.local.stack.own_agent import OwnAgent
 
 FILE_NAME: Final = "corral.toml"
 LINK_NAME: Final = "config-path"  # names the file of the last --config
+COPY_NAME: Final = "config-copy"  # of that file, which is often in an agent's folder
 HEADER: Final = "# This deployment of `corral up`. Edit it and restart. Keep secrets in files.\n\n"
 
 
@@ -50,10 +51,13 @@ class ConfigFile:
         return cls(path, tables)
 
     @classmethod
-    def find(cls, directory: Path) -> Self:
+    def find(cls, directory: Path, *, may_use_copy: bool = False) -> Self:
         """Return the file that the deployment used last."""
         path = find_path(directory)
         if path.parent != directory and not os.access(path, os.F_OK):
+            if may_use_copy and (directory / COPY_NAME).exists():
+                _note(f"warning: {path} is gone; using its settings of the last start")
+                return cls(path, cls.read(directory / COPY_NAME).tables)
             raise ConfigError(
                 f"{path}, which describes this deployment, is gone",
                 hint=f"name its new place with --config, or delete {directory / LINK_NAME}",
@@ -94,24 +98,28 @@ class Configuration:
         """The variables that the agents take from the environment."""
         return [name for agent in self.description.agents.values() for name in agent.env]
 
-    def check_agents(self) -> None:
-        """Raise an error if an agent cannot run."""
+    def check_agents(self, *, only_warn: bool = False) -> None:
+        """Raise an error if an agent cannot run. A service only warns, so that the others run."""
         for name, agent in self.description.agents.items():
-            if self._has_work_folder(name):  # which the start creates
-                replace(agent, directory="/").check()
-            else:
-                agent.check()
+            try:
+                (replace(agent, directory="/") if self._needs_work_folder(name) else agent).check()
+            except (CorralError, OSError) as error:
+                if not only_warn:
+                    raise
+                _note(f"warning: agent {name}: {error}")
 
-    def _has_work_folder(self, name: str) -> bool:
+    def _needs_work_folder(self, name: str) -> bool:
+        """The default folder is created once. An empty one must not replace one that has moved."""
         folder = self.directory / description.WORK_FOLDER / name
-        return self.description.agents[name].directory == str(folder)
+        is_default = self.description.agents[name].directory == str(folder)
+        return is_default and not os.path.lexists(_locate_mark(folder))
 
     def store(self, *, save: bool) -> None:
         """Write what the next start needs. The caller holds the deployment's lock."""
         path, link = self.file.path, self.directory / LINK_NAME
         for name, agent in self.description.agents.items():
-            if self._has_work_folder(name):
-                Path(agent.directory).mkdir(parents=True, exist_ok=True, mode=0o700)
+            if self._needs_work_folder(name):
+                _create_work_folder(Path(agent.directory))
         if self.file.generated and (own := self.description.agents.get(agent_host.AGENT_NAME)):
             own_agent.save(own, self.directory)
         if save:
@@ -123,7 +131,10 @@ class Configuration:
             _note(f"these options apply to this start only; --save writes them to {path}")
         if path == self.directory / FILE_NAME:
             link.unlink(missing_ok=True)
+            (self.directory / COPY_NAME).unlink(missing_ok=True)
         else:
+            text = toml_text.format_tables(self.tables if save else self.stored, NAMED_TABLES)
+            write_private(self.directory / COPY_NAME, text)
             write_private(link, f"{path}\n")
 
 
@@ -182,6 +193,16 @@ def configure_agent(given: argparse.Namespace, agent: OwnAgent | None) -> Config
         flags.set_agent(tables, agent_host.AGENT_NAME, agent, None)
     file = ConfigFile(given.dir / FILE_NAME, {}, generated=True)
     return combine(argparse.Namespace(**vars(given) | {"bridge": True}), file, tables, None)
+
+
+def _create_work_folder(folder: Path) -> None:
+    with suppress(FileExistsError):  # a link to a disk that is not mounted
+        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        _locate_mark(folder).touch(mode=0o600)
+
+
+def _locate_mark(work_folder: Path) -> Path:
+    return work_folder.with_name(f".{work_folder.name}.created")
 
 
 def _save(path: Path, tables: Tables) -> None:

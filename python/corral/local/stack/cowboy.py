@@ -168,11 +168,9 @@ class AgentStack:
         ours = {
             key: value for key, value in runner.environment.items() if key.startswith("COWBOY_")
         }
-        runner.command = lambda _: [*cowboy, "runner", agent]
-        variables = own.environment()
-        ours["PATH"] = f"{variables.get('PATH', os.defpath)}:{program.parent.absolute()}"
-        runner.environment = variables | ours | {"COWBOY_RUNS_INHERIT": "true"}
-        runner.directory = Path(own.directory)
+        options = [*own.list_runner_options(), f"--append-path={program.parent.absolute()}"]
+        runner.command = lambda _: [*cowboy, "runner", agent, *options]
+        runner.environment = own.select_variables() | ours | {"COWBOY_RUNS_INHERIT": "true"}
 
     def cowboy(self, agent: str, launch: Launch, prefix: str = "") -> list[Service]:
         """Return an agent's runner and daemon as services, with `prefix` before their names."""

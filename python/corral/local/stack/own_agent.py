@@ -3,7 +3,6 @@
 import argparse
 import json
 import os
-import re
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
@@ -12,11 +11,10 @@ from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
 
-from corral.core import files
 from corral.core.errors import ConfigError, UsageError
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
-from corral.cowboy.runner.environment import for_runs
+from corral.cowboy.runner.environment import for_runs, read_variables
 from corral.local.servers.redis import write_private
 from corral.local.stack import projects
 
@@ -25,10 +23,6 @@ TURN_TIMEOUT_S: Final = 3_600
 SYSTEM_OPTION: Final = "--system="  # one word, because a prompt may begin with a dash
 SYSTEM_MAX_BYTES: Final = 100_000  # Linux limits an argument to 128 KiB
 INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR")
-_ENV_LINE: Final = re.compile(
-    r"""(?:export\s+)?([A-Za-z_]\w*)\s*=\s*"""
-    r"""(?:"([^"]*)"|'([^']*)'|((?:(?<==)#|[^"'\s#]).*?|))(?:\s+#.*)?"""
-)
 
 
 @dataclass(frozen=True)
@@ -72,19 +66,20 @@ class OwnAgent:
 
     def environment(self) -> dict[str, str]:
         """Read the variables that the user passed on. `--env` overrides `--env-file`."""
-        variables: dict[str, str] = {}
-        for file in self.env_files:
-            variables |= _read_env_file(Path(file))
-        for name in self.env:
-            if name not in os.environ:
-                raise UsageError(
-                    f"--env {name}: the variable is not set",
-                    hint="export it first; for a service, then repeat `corral service install`",
-                )
-            variables[name] = os.environ[name]
-        if reserved := sorted(variables.keys() - for_runs(variables).keys()):
-            raise UsageError(f"the variable {reserved[0]} is reserved and cannot be passed on")
-        return {name: os.environ[name] for name in INHERITED if name in os.environ} | variables
+        passed = read_variables(map(Path, self.env_files), self.env, os.environ)
+        return self.select_variables() | passed
+
+    def select_variables(self) -> dict[str, str]:
+        """Return what the agent gets of this process's variables. Its runner reads the files."""
+        names = (*INHERITED, *self.env)
+        return for_runs({name: os.environ[name] for name in names if name in os.environ})
+
+    def list_runner_options(self) -> list[str]:
+        return [
+            f"--directory={Path(self.directory).absolute()}",
+            *(f"--env-file={Path(file).absolute()}" for file in self.env_files),
+            *(f"--env={name}" for name in self.env),
+        ]
 
     def configure(self, sources: dict[str, Any]) -> None:
         """Replace the built-in program in a sources.json."""
@@ -117,7 +112,7 @@ class OwnAgent:
         if has_rules and "GEMINI_CLI_TRUST_WORKSPACE" not in variables:
             warning = "Gemini CLI ignores GEMINI.md unless it trusts this folder"
             print(f"up: warning: {warning}; --preset gemini makes it do so", file=sys.stderr)
-        if path := shutil.which(program, path=self.environment().get("PATH")):
+        if path := shutil.which(program, path=variables.get("PATH")):
             if problem := interpreter_problem(path):
                 print(f"up: warning: {problem[0]} ({problem[1]})", file=sys.stderr)
             return
@@ -131,17 +126,6 @@ class OwnAgent:
                 package = f"{preset.npm}@{preset.version}"
                 hint = f"install it with: npm install -g --prefix ~/.local {package}"
         raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
-
-
-def _read_env_file(path: Path) -> dict[str, str]:
-    """Read `[export] NAME=value` lines. A value may be quoted; nothing in it is expanded."""
-    values = {}
-    for number, line in enumerate(map(str.strip, files.read_text(path).split("\n")), 1):
-        if match := _ENV_LINE.fullmatch(line):
-            values[match[1]] = match[2] or match[3] or match[4] or ""
-        elif line and not line.startswith("#"):
-            raise ConfigError(f"{path}: line {number} is not NAME=value")
-    return values
 
 
 def http_url(text: str) -> str:

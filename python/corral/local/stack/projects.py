@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import ConfigError, UsageError
+from corral.cowboy.runner.prerequisites import find_project_problem, is_repository, is_usable_folder
 
 
 def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict[str, str]]:
@@ -19,25 +20,19 @@ def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict
         if name in projects:
             raise UsageError(f"the project {name} is named twice")
         directory = Path(os.path.abspath(os.path.expanduser(path)))  # noqa: PTH100, PTH111
-        is_cloned = option in cloned and _is_repository(directory)
+        may_be_repository = is_repository(directory) or not is_usable_folder(directory)
+        is_cloned = option in cloned and may_be_repository
         projects[name] = {"path": str(directory), "checkout": "clone" if is_cloned else "shared"}
     return projects
 
 
 def check(projects: Mapping[str, Mapping[str, Any]], search_path: str | None) -> None:
     for name, project in projects.items():
-        directory = Path(project["path"])
-        if not os.path.isdir(directory):  # noqa: PTH112  never raises
-            raise ConfigError(f"project {name}: {directory} is not a directory")
-        if project.get("checkout") == "shared":
-            continue
-        if not _is_repository(directory):
-            hint = 'name the top of a repository, or set checkout = "shared"'
-            raise ConfigError(f"project {name}: {directory} is not a git repository", hint=hint)
-        if shutil.which("git", path=search_path) is None:
+        is_cloned = project.get("checkout") != "shared"
+        if problem := find_project_problem(project):
+            hint = "restore it, or correct its path"
+            if is_usable_folder(project["path"]):
+                hint = 'name the top of a repository, or set checkout = "shared"'
+            raise ConfigError(f"project {name}: {problem}", hint=hint)
+        if is_cloned and shutil.which("git", path=search_path) is None:
             raise ConfigError(f"project {name}: cloning needs git", hint="install git")
-
-
-def _is_repository(directory: Path) -> bool:
-    is_bare = all(os.path.lexists(directory / name) for name in ("HEAD", "objects"))
-    return is_bare or os.path.lexists(directory / ".git")

@@ -1,0 +1,44 @@
+"""What an agent lacks stops a start in a terminal, but not a service."""
+
+import pytest
+
+from corral.core.errors import CorralError
+from corral.local import up_options
+
+
+def configure(folder, *words):
+    return up_options.parse(["--dir", str(folder), *words]).configuration
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        'command = ["./gone"]',
+        'command = ["cat"]\nworking_directory = "gone"',
+        'command = ["cat"]\nenv_files = ["gone"]',
+        'command = ["cat"]\nenv = ["gone"]',
+        'command = ["cat"]\nkind = "acp"\nprojects.shop.path = "gone"',
+    ],
+)
+def test_only_a_service_starts(tmp_path, capsys, settings):
+    (tmp_path / "corral.toml").write_text(f"[agents.scout]\n{settings}\n")
+    for words in ([], ["--check"], ["--service", "--check"]):
+        with pytest.raises(CorralError, match="gone"):
+            configure(tmp_path, *words)
+    configure(tmp_path, "--service").store(save=False)
+    assert "warning: agent scout" in capsys.readouterr().err
+    assert not (tmp_path / "gone").exists()
+
+
+def test_the_default_folder_is_created_only_once(tmp_path):
+    (tmp_path / "corral.toml").write_text('[agents.scout]\ncommand = ["cat"]\n')
+    configure(tmp_path).store(save=False)
+    (tmp_path / "work/scout").rename(tmp_path / "away")
+    configure(tmp_path, "--service").store(save=False)
+    assert not (tmp_path / "work/scout").exists()
+
+
+def test_a_missing_repository_is_no_shared_project(tmp_path):
+    words = ("--service", "--project", f"shop={tmp_path}/gone", "--acp", "--", "cat")
+    agent = configure(tmp_path, *words).description.agents["scout"]
+    assert agent.runner["projects"]["shop"]["checkout"] == "clone"
