@@ -211,6 +211,43 @@ async def test_a_later_start_survives_an_outage_and_a_service_a_refusal(
         assert "token that is wrong" in service.stderr.read()
 
 
+async def test_another_account_reports_a_missing_token_file(shell, a2a_url, server, bot, alice):
+    async with Person(server.url, "first") as first:
+        await first.register(BOT_PASSWORD)
+    token = shell.folder / "token"
+    token.write_text(first.token)
+    (shell.folder / "corral.toml").write_text(f"""
+        [bridge]
+        homeserver_url = "{server.url}"
+        allowed_senders = ["{ALICE}"]
+        [agents.first]
+        url = "{a2a_url}"
+        account = "@first:corral.test"
+        account_token_file = "token"
+        [agents.second]
+        url = "{a2a_url}"
+        account = "{BOT}"
+        account_password_file = "password"
+    """)
+    with shell.up("--config", "corral.toml"):
+        await alice.until(lambda: len(alice.client.invited_rooms) == 2, "two invitations")
+        rooms = {room.inviter: room.room_id for room in alice.client.invited_rooms.values()}
+        for account in ("@first:corral.test", BOT):
+            ok(await alice.client.join(rooms[account]))
+            await alice.sees(rooms[account], account, "Hi, I am")
+    token.unlink()
+    flags = ("--config", "corral.toml", "--bridge-setting", "alert_after_s=1")
+    with shell.start("up", "--service", *flags) as service:
+        try:
+            assert "up: ready" in await asyncio.to_thread(service.stdout.readline)
+            await ask(alice, rooms[BOT], "still here", "still here")
+            await alice.sees(rooms[BOT], BOT, "Fault: account first")
+            token.write_text(first.token)
+            await alice.sees(rooms[BOT], BOT, "Resolved: account first")
+        finally:
+            service.terminate()
+
+
 @pytest.mark.parametrize(
     ("flags", "status", "message"),
     [

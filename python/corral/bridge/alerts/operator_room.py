@@ -11,7 +11,7 @@ from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.fields import as_id, as_list
-from corral.bridge.ports import Forbidden, Problem
+from corral.bridge.ports import AuthFailed, Forbidden, Problem
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/alerts.sql")
@@ -65,6 +65,9 @@ class OperatorRoom:
     ) -> Route | Problem:
         """Prefer a chat that the user has joined to a room of our own that they have not."""
         route = await self._check_chat(known) if known else Forbidden(NO_CHAT)
+        if isinstance(route, AuthFailed):  # another agent's account may still work
+            other = await self._search()
+            return other if isinstance(other, Route) else route
         is_lacking = route.problem if isinstance(route, Route) else isinstance(route, Forbidden)
         if not (is_lacking and may_search):
             return route
@@ -96,11 +99,14 @@ class OperatorRoom:
 
     async def _search(self) -> Route | Problem:
         route: Route | Problem = Forbidden("not_in_room")
+        refused = None
         for ghost in self.client.options.ghosts:
             route = await self._resolve(ghost, self.operator)
-            if not isinstance(route, Forbidden):
-                break
-        return route
+            if isinstance(route, AuthFailed):
+                refused = route
+            elif not isinstance(route, Forbidden):
+                return route
+        return refused or route
 
     async def _search_groups(self) -> Route | Problem:
         """Find a room in which the user is alone with several agents."""

@@ -20,11 +20,15 @@ from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.scheduler.doctor import read_schedules
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.doctor import check_hook
+from corral.core import files
 from corral.core.diagnosis.fault_kinds import find_kind, is_alerting
-from corral.core.diagnosis.findings import Finding, Level
+from corral.core.diagnosis.findings import Finding, Level, fault
 from corral.core.ids import new_uuid
 
 Probe = Callable[[], Awaitable[list[Finding]]]
+
+# An account reports its own file when it needs it.
+_SECRET_FILES = ("token_file", "api_key_file", "oauth_client_secret_file")
 
 
 @dataclass
@@ -53,6 +57,7 @@ class Probes:
         """Probe while `active` is set, until cancelled."""
         settings = self.settings
         probes: list[Probe] = [self._check_ledger, self._check_hooks]
+        probes.append(partial(asyncio.to_thread, _check_secret_files, settings))
         probes += [daemon.check for daemon in await asyncio.to_thread(neighbours.list_daemons)]
         for socket in neighbours.list_gateways(settings):
             probes.append(partial(neighbours.check_gateway, socket))
@@ -109,3 +114,17 @@ class Probes:
         if queue.level is not Level.OK:
             found += await doctor.check_encryption(self.settings, self.target)
         return found
+
+
+def _check_secret_files(settings: BridgeSettings) -> list[Finding]:
+    """Find the agents that the bridge cannot call, before a request needs them. Blocks."""
+    found = []
+    for name, agent in settings.agents.items():
+        for key in _SECRET_FILES:
+            try:
+                if path := getattr(agent, key):
+                    files.read_secret(path)
+            except files.FileError as error:
+                check = f"agent {name}: {key}"
+                found.append(fault(check, "prerequisite_missing", error.message, error.hint))
+    return found

@@ -34,7 +34,7 @@ def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) ->
         raise UsageError(f"{target} is inside the deployment", hint="choose a folder outside it")
     host = LocalHost.of(Layout.read(directory))
     os.environ["PATH"] = host.search_path(os.environ.get("PATH", os.defpath))
-    config = file.ConfigFile.find(directory)
+    config = file.ConfigFile.find(directory, may_use_copy=True)
     tables = _resolve_paths(config, directory)
     added = {}
     if config.path != directory / file.FILE_NAME:
