@@ -136,7 +136,7 @@ class Encryption:
 
     async def decrypt(self, event: Json) -> Json | inbound.Failure:
         """The result is marked `REFUSED` if its device may not talk to agents."""
-        client = next(iter(self.ghosts.values())).client  # any user may query device keys
+        client = self._choose_client()
 
         async def list_devices(user_id: str) -> set[Device]:
             return set(await self._trust.check_sender(client, user_id))
@@ -154,6 +154,14 @@ class Encryption:
         verdicts = await self._trust.check_sender(client, event["sender"])
         refusals = (why for device, why in verdicts.items() if key and key.came_from(device))
         return result | {REFUSED: next(refusals, Reason.DEVICE_UNVERIFIED)}
+
+    def _choose_client(self) -> KeyClient:
+        """Any user may query device keys, unless its account cannot log in."""
+        clients = [ghost.client for ghost in self.ghosts.values()]
+        for client in clients:
+            if not (isinstance(client, AccountKeyClient) and client.account.problem):
+                return client
+        return clients[0]
 
     async def _check_plaintext(self, event: Json) -> Json:
         """Anyone can send one encrypted event, so only the room's state counts. Fails closed."""

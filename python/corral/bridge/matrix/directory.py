@@ -14,7 +14,7 @@ from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.portals import Portal
 from corral.bridge.matrix.room_state import find_content
 from corral.bridge.matrix.time_zones import TimeZones
-from corral.bridge.ports import Forbidden, Problem, Unreachable
+from corral.bridge.ports import AuthFailed, Forbidden, Problem, Unreachable
 
 if TYPE_CHECKING:  # mautrix is slow to import
     from corral.bridge.matrix.client import MatrixRooms
@@ -116,6 +116,7 @@ class RoomDirectory:
 
     async def _read(self, room_id: str) -> Room | Problem:
         # Synapse responds to any ghost if one of them is a member; other servers only to a member.
+        refused = None  # an account that cannot log in must not hide the others' rooms
         for ghost in self._ghosts.values():
             joined = await self._client.joined_members(ghost, room_id)
             if joined is None:
@@ -123,15 +124,20 @@ class RoomDirectory:
             if isinstance(joined, frozenset):
                 ghosts = tuple(key for user, key in self._ghosts.items() if user in joined)
                 room = Room(ghosts, len(joined))
-                return await self._read_details(room_id, room, joined) if ghosts else Room()
-            if not isinstance(joined, Forbidden):
+                if not ghosts:
+                    return Room()
+                member = ghost if ghost in ghosts else ghosts[0]
+                return await self._read_details(member, room_id, room, joined)
+            if isinstance(joined, AuthFailed):
+                refused = joined
+            elif not isinstance(joined, Forbidden):
                 return joined
-        return Room()
+        return refused or Room()
 
     async def _read_details(
-        self, room_id: str, room: Room, joined: frozenset[str]
+        self, ghost: str, room_id: str, room: Room, joined: frozenset[str]
     ) -> Room | Problem:
-        ghost, events = room.ghosts[0], []
+        events = []
         if len(joined) <= PORTAL_MEMBERS_MAX:
             response = await self._client.state_events(ghost, room_id)
             if isinstance(response, list):
