@@ -49,7 +49,7 @@ def install(argv: Sequence[str]) -> int:
     configuration: Configuration = given.configuration
     state = _read_state() if installed else {}
     if _is_called_by_service(state):
-        _adopt_variables(given.dir, KEPT)  # an agent has only a part of the service's
+        _adopt_variables(given.dir, [*KEPT, *proxies.VARIABLES])  # an agent has its own
     variables = _collect_variables(configuration)
     origin = unit_file.read_origin() if installed else Path.cwd()
     text = unit_file.format_unit(given.dir, bridge=given.bridge, origin=origin)
@@ -81,7 +81,8 @@ def restart() -> int:
     if not os.access(directory / VARIABLES_FILE, os.F_OK):
         raise UsageError(f"{directory / VARIABLES_FILE} is missing", hint=hint)
     state = _read_state()
-    given = up_options.parse(["--dir", str(directory)], check_agents=False)
+    argv = ["--dir", str(directory)]
+    given = up_options.parse(argv, check_agents=False, command_name="service restart")
     configuration: Configuration = given.configuration
     _adopt_variables(directory, [*KEPT, *configuration.variable_names])
     configuration.check_agents()
@@ -150,7 +151,7 @@ def _print_replacements(configuration: Configuration, variables: Mapping[str, st
         elif any(old.get(key) != new.get(key) for key in PROGRAM_KEYS):
             _note(f"agent {name}: {_name_program(new)} replaces {_name_program(old)}")
     for name in unit_file.read_variables(configuration.directory):
-        if name not in variables and name not in KEPT:
+        if name not in variables and name not in (*KEPT, *proxies.VARIABLES):
             _note(f"no agent uses {name} any more, so its saved value is deleted")
 
 

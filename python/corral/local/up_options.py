@@ -9,6 +9,7 @@ from corral.core.times.recurrence import RecurrenceError, parse_when
 from corral.local import hints, unit_file
 from corral.local.config import accounts, flags
 from corral.local.config.description import SYNAPSE_DATABASES, needs_bridge
+from corral.local.config.edited import check_edited
 from corral.local.config.file import ConfigFile, configure
 from corral.local.lookup import Purpose, find_deployment, find_service
 from corral.local.stack import location, own_agent
@@ -63,6 +64,8 @@ def parse(
     if agents and given.agent != AGENT_NAME:
         parser.error(f"your own agent runs as {next(iter(agents))}; leave out --agent")
     given.own = agents.get(AGENT_NAME)
+    if given.check or command_name != "up":  # a start finds these mistakes itself
+        check_edited(given.dir)
     if given.check and given.dir == find_service():
         unit_file.recall_variables(given.dir, given.configuration.variable_names)
     if check_agents:

@@ -197,9 +197,10 @@ def messages(
             return await Messages(readers, locate_file(directories, variables)).list_page(query)
 
     page = asyncio.run(list_page())
-    is_explained = output.as_json or _list_stopped(directories)
-    for name, error in () if is_explained else page["unavailable"].items():
-        click.echo(printable(f"corral: {name} is unavailable: {error}"), err=True)
+    is_stopped = bool(_list_stopped(directories))
+    for name, error in () if output.as_json else page["unavailable"].items():
+        cause = "its requests are not listed" if is_stopped else error
+        click.echo(printable(f"corral: {name} is unavailable: {cause}"), err=True)
     output.show(page, "\n".join(format_page(page)))
     return 0 if page["read"] else EXIT_UNHEALTHY
 

@@ -16,6 +16,7 @@ from click.testing import CliRunner
 from corral.local import say, unit_file
 from corral.local.backups.outside import list_unusable
 from corral.local.lookup import find_deployment
+from corral.local.servers import config_files
 from corral.local.stack import lifecycle, location
 from corral.overview.main import cli
 
@@ -153,6 +154,23 @@ def test_a_restart_is_one_job_and_a_typo_prevents_it(served, action):
         edit(served, "command =", "comand =")
         assert "agents.scout.comand" in run(f"service {action}", 78).stderr
     assert jobs == ["restart corral.service"]
+
+
+@pytest.mark.parametrize("mistake", ['{"welcom": false}', '{"welcome": false,}'])
+def test_a_mistake_in_an_edited_json_file_prevents_a_restart(served, mistake):
+    config_files.write(served / "bridge.json", {})
+    (served / "bridge.json").write_text('{"welcome": false}')
+    run("up --check")
+    (served / "bridge.json").write_text(mistake)
+    with running(served) as jobs:
+        for command in ("up --check", "service restart"):
+            assert f"{served}/bridge.json" in run(command, 78).stderr
+    assert not jobs
+
+
+def test_a_folder_that_is_gone_is_named_with_its_setting(served):
+    edit(served, '/clone"', '/gone"')
+    assert "agents.scout: working_directory: " in run("service install", 78).stderr
 
 
 def test_restart_refuses_a_variable_that_only_the_shell_has(served):

@@ -20,6 +20,7 @@ from corral.core import files
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.backups.outside import list_unusable
+from corral.local.config.edited import list_edited
 from corral.local.config.file import FILE_NAME
 from corral.local.servers import config_files
 from corral.local.servers.postgres import choose_postgres
@@ -27,10 +28,6 @@ from corral.local.servers.redis import check_socket_path, write_private
 from corral.local.stack import lifecycle, location
 from corral.local.stack.bridge import create_databases
 
-GENERATED: Final = (
-    "bridge.json", "synapse/homeserver.json", "agents/gateway/gateway.json",
-    "agents/config/*/sources.json", "config/*/sources.json",
-)  # fmt: skip
 DESCRIPTIONS: Final = ("corral.toml", ".corral.toml.generated", "agent.json")
 Tell = Callable[[str], None]
 
@@ -140,8 +137,7 @@ def _relocate_files(old: Path, new: Path) -> None:
     for name in DESCRIPTIONS:
         if (path := new / name).exists():
             write_private(path, files.read_text(path).replace(before, after))
-    generated = [path for pattern in GENERATED for path in new.glob(pattern)]
-    for path in filter(config_files.edited, generated):
+    for path in list_edited(new):
         for version in (path, config_files.locate_copy(path)):
             config = _relocate(json.loads(files.read_text(version)), old, new)
             # The edited file stays different from its copy, even if the edit was only cosmetic.

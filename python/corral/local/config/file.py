@@ -104,9 +104,12 @@ class Configuration:
             try:
                 (replace(agent, directory="/") if self._needs_work_folder(name) else agent).check()
             except (CorralError, OSError) as error:
-                if not only_warn:
-                    raise
-                _note(f"warning: agent {name}: {error}")
+                if only_warn:
+                    _note(f"warning: agent {name}: {error}")
+                    continue
+                if isinstance(error, CorralError):
+                    error.message = f"agents.{name}: {error.message}"
+                raise
 
     def _needs_work_folder(self, name: str) -> bool:
         """The default folder is created once. An empty one must not replace one that has moved."""

@@ -15,6 +15,7 @@ from corral.core.errors import ConfigError, UsageError
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
 from corral.cowboy.runner.environment import for_runs, read_variables
+from corral.cowboy.runner.prerequisites import is_usable_folder
 from corral.local.servers.redis import write_private
 from corral.local.stack import projects
 
@@ -97,8 +98,11 @@ class OwnAgent:
 
     def check(self) -> None:
         """Raise an error before anything starts if the agent cannot run."""
-        if not Path(self.directory).is_dir():
-            raise ConfigError(f"the agent's working directory {self.directory} does not exist")
+        if not is_usable_folder(self.directory):
+            raise ConfigError(
+                f"working_directory: {self.directory} does not exist or cannot be entered",
+                hint="restore it, or correct its path",
+            )
         if self.runner.get("projects"):
             projects.check(self.runner["projects"], self.environment().get("PATH"))
         if "command" not in self.runner:
@@ -117,7 +121,7 @@ class OwnAgent:
                 print(f"up: warning: {problem[0]} ({problem[1]})", file=sys.stderr)
             return
         hint = "install it, or give its path"
-        if Path(program).is_file():
+        if os.path.isfile(program):  # noqa: PTH113  never raises
             hint = "make it executable" if "/" in program else f"write ./{program}"
         elif " " in program:
             hint = "write the program and its arguments as separate words, without quotes"
