@@ -46,14 +46,14 @@ class FileError(ConfigError):
         self.problem = problem
 
 
-def decode(data: bytes, errors: str = "strict") -> str:
+def decode(data: bytes, errors: str = "strict", *, keep_newlines: bool = False) -> str:
     """Decode text, drop its byte order mark and convert line endings to LF."""
     marked = (name for mark, name in _WIDE_MARKS if data.startswith(mark) and data != mark)
     text = data.decode(next(marked, "utf-8"), errors).removeprefix("\ufeff")
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    return text if keep_newlines else text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_text(path: Path, max_bytes: int = FILE_MAX_BYTES) -> str:
+def read_text(path: Path, max_bytes: int = FILE_MAX_BYTES, *, keep_newlines: bool = False) -> str:
     """Read a text file. Raises `FileError`; its `__cause__` is the `OSError`, if there was one."""
     try:
         with path.open("rb") as file:
@@ -66,7 +66,7 @@ def read_text(path: Path, max_bytes: int = FILE_MAX_BYTES) -> str:
     if len(data) > max_bytes:
         raise FileError(path, f"is longer than {max_bytes} bytes")
     try:
-        text = decode(data)
+        text = decode(data, keep_newlines=keep_newlines)
     except UnicodeDecodeError as error:
         raise FileError(path, f"is not UTF-8 at byte {error.start}", _SAVE_AS_UTF8) from None
     if "\0" in text:

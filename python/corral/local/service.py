@@ -51,6 +51,7 @@ def install(argv: Sequence[str]) -> int:
     if _is_called_by_service(state):
         _adopt_variables(given.dir, [*KEPT, *proxies.VARIABLES])  # an agent has its own
     variables = _collect_variables(configuration)
+    unit_file.check_variables(variables)
     origin = unit_file.read_origin() if installed else Path.cwd()
     text = unit_file.format_unit(given.dir, bridge=given.bridge, origin=origin)
     _systemctl("show-environment")

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import sys
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -15,6 +16,8 @@ UNIT: Final = "corral.service"
 VARIABLES_FILE: Final = "service.env"
 _MARK: Final = "X-Corral-Directory="
 _ORIGIN: Final = "X-Corral-Origin="
+# A quoted value may span lines, as it may for systemd. Any other line is an entry of its own.
+_ENTRY: Final = re.compile(r"""(\w+)=("(?:[^"\\]|\\[\s\S])*"|'[^']*')[ \t\r]*$|.+""", re.MULTILINE)
 _TEMPLATE: Final = """\
 # Written by `corral service install`. Make your changes with `systemctl --user edit corral`.
 [Unit]
@@ -83,13 +86,30 @@ def format_unit(directory: Path, *, bridge: bool, origin: Path | None = None) ->
     )
 
 
+def check_variables(variables: Mapping[str, str]) -> None:
+    """systemd skips such a name, and rejects the whole file for such a value."""
+    for name, value in variables.items():
+        problem = f"systemd cannot pass on the variable {name}"
+        if not (name.isascii() and name.isidentifier()):
+            raise UsageError(problem, hint="use only letters, digits and _ in its name")
+        for code in map(ord, value):
+            is_noncharacter = 0xFDD0 <= code <= 0xFDEF or code & 0xFFFE == 0xFFFE
+            if is_noncharacter or 0xD800 <= code <= 0xDFFF:
+                raise UsageError(problem, hint="its value must be UTF-8 text")
+
+
 def format_variables(variables: Mapping[str, str]) -> str:
     return "".join(f"{name}={_quote(value)}\n" for name, value in variables.items())
 
 
 def read_variables(directory: Path) -> dict[str, str]:
     path = directory / VARIABLES_FILE
-    return files.parse_env(files.read_text(path)) if os.access(path, os.F_OK) else {}
+    text = files.read_text(path, keep_newlines=True) if os.access(path, os.F_OK) else ""
+    variables: dict[str, str] = {}
+    for entry in _ENTRY.finditer(text):
+        name, quoted = entry.groups()
+        variables |= {name: shlex.split(quoted)[0]} if name else files.parse_env(entry[0])
+    return variables
 
 
 def recall_variables(directory: Path, names: Collection[str]) -> None:

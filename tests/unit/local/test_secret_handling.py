@@ -6,7 +6,7 @@ import stat
 import pytest
 
 from corral.core.errors import ConfigError, UsageError
-from corral.local import service, up_options
+from corral.local import service, unit_file, up_options
 from corral.local.stack.mode import Mode
 
 SECRET = "correct-horse"
@@ -65,6 +65,54 @@ def test_unsafe_options_are_refused(folder, monkeypatch, words, reason):
     with pytest.raises(UsageError, match=reason) as raised:
         parse(folder, *words, "--", "cat")
     assert SECRET not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "a\n\n b \n",
+        'x"\nPATH="/',
+        "a\r\nb\r",
+        "\\\n\\n\\",
+        "$A `b` \\$ '#%h",
+        "é\u2028\x0c\x1b",
+        "",
+    ],
+)
+def test_a_saved_variable_is_read_back_unchanged(folder, monkeypatch, value):
+    monkeypatch.setenv("API_KEY", value)
+    install(folder, "--env", "API_KEY", "--", "cat")
+    monkeypatch.delenv("API_KEY")
+    install(folder)
+    saved = unit_file.read_variables(folder)
+    assert (saved["API_KEY"], saved["PATH"]) == (value, os.environ["PATH"])
+
+
+def test_edited_lines_among_the_saved_variables_are_read(tmp_path):
+    (tmp_path / "service.env").write_bytes(
+        b'\xef\xbb\xbfA="1"\r\n# "\nB="old"\nB=2\nC=\'3\n4\'\nD="5" # x'
+    )
+    assert unit_file.read_variables(tmp_path) == {"A": "1", "B": "2", "C": "3\n4", "D": "5"}
+
+
+@pytest.mark.parametrize(("name", "value"), [("A", "\udcff"), ("A", "\uffff"), ("A-B", "")])
+def test_a_variable_that_systemd_cannot_read_is_refused(folder, monkeypatch, capsys, name, value):
+    monkeypatch.setenv(name, SECRET + value)
+    assert service.main(["install", "--dir", str(folder), "--env", name, "--", "cat"]) == 64
+    printed = capsys.readouterr().err
+    assert f"the variable {name}" in printed
+    assert SECRET not in printed
+    assert not folder.exists()
+
+
+def test_a_quoted_value_in_an_env_file_may_have_several_lines(folder):
+    file = folder.with_name("keys")
+    file.write_text("# A='\nA=\"1 \n\n# 2\" # key\nB=it's\nexport C='x\nB=y'\n")
+    agent = parse(folder, "--env-file", "keys", "--", "cat").own
+    assert [agent.environment()[name] for name in "ABC"] == ["1 \n\n# 2", "it's", "x\nB=y"]
+    file.write_text('A="1\n2"\nB="open\nC="3"\n')
+    with pytest.raises(ConfigError, match="line 3 is not"):
+        agent.environment()
 
 
 def test_a_url_with_a_password_is_refused(folder, capsys):

@@ -24,6 +24,8 @@ _NAMES = frozenset({
     "SYSTEMD_EXEC_PID",
     "TRACEPARENT",
 })  # fmt: skip
+# One line, or as many as a quoted value spans.
+_ENV_ENTRY = re.compile(r"""(?:[\w \t]+=[ \t]*(?:"[^"]*"|'[^']*'))?.*\n?""")
 _ENV_LINE = re.compile(
     r"""(?:export\s+)?([A-Za-z_]\w*)\s*=\s*"""
     r"""(?:"([^"]*)"|'([^']*)'|((?:(?<==)#|[^"'\s#]).*?|))(?:\s+#.*)?"""
@@ -88,9 +90,12 @@ def read_variables(
 def _read_env_file(path: Path) -> dict[str, str]:
     """Read `[export] NAME=value` lines. A value may be quoted; nothing in it is expanded."""
     values = {}
-    for number, line in enumerate(map(str.strip, files.read_text(path).split("\n")), 1):
+    number = 1
+    for entry in _ENV_ENTRY.findall(files.read_text(path)):
+        line = entry.strip()
         if match := _ENV_LINE.fullmatch(line):
             values[match[1]] = match[2] or match[3] or match[4] or ""
         elif line and not line.startswith("#"):
             raise ConfigError(f"{path}: line {number} is not NAME=value")
+        number += entry.count("\n")
     return values
