@@ -216,3 +216,29 @@ def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
     # The agent that asked died with the release, so the approval runs nothing.
     assert not (reachable / "ran").exists()
     assert any(NOTICES[Outcome.APPROVAL_EXPIRED] in text for text in chain(*replies.values()))
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", RELEASES, indirect=True)
+def test_edited_json_files_survive_the_upgrade(release, reachable):
+    ready_to_start()
+    base, old, new = open_shells(release, reachable)
+    with old.up("--bridge"):
+        pass
+    runner = {"kind": "exec", "command": ["rev"]}
+    edits = {
+        "agents/config/scout/sources.json": lambda c: c["sources"]["a2a"].update(runner=runner),
+        "agents/gateway/gateway.json": lambda c: c["agents"]["scout"].update(description="Mine."),
+        "bridge.json": lambda c: c["agents"]["scout"].update(display_name="Mirror"),
+        "synapse/homeserver.json": lambda c: c.update(max_upload_size="7M"),
+    }
+    edited = {name: json.loads((base / name).read_text()) for name in edits}
+    for name, config in edited.items():
+        edits[name](config)
+        (base / name).write_text(json.dumps(config))
+    keeps_edits = (base / ".bridge.json.generated").exists()  # 0.1 overwrote them at each start
+    with new.up("--bridge"):
+        assert new.say("--agent", "scout", "live") == ("evil" if keeps_edits else "LIVE")
+    for name, config in edited.items():
+        kept = base / (name if keeps_edits else f"{name}.old")
+        assert json.loads(kept.read_text()) == config
