@@ -1,6 +1,7 @@
 """Find the faults that `status`, `doctor`, the metrics and the operator's alerts share."""
 
 import asyncio
+import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
@@ -11,7 +12,7 @@ from corral.bridge.ledger import listing
 from corral.bridge.settings import BridgeSettings
 from corral.core.clock import wall_ms
 from corral.core.diagnosis import health
-from corral.core.diagnosis.findings import Finding, ok, warning
+from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.diagnosis.listing import OVERDUE_MS, Query, State
 from corral.core.sqlfiles import load_sql
 from corral.core.times.recurrence import find_zone
@@ -70,8 +71,15 @@ async def find_faults(database: Connection, settings: BridgeSettings) -> list[Fi
         statement = "\n".join((listing.SQL["matching"], SQL["stuck"]))
         rows = await database.fetch(statement, *listing.list_values(Query(wall_ms(), state)))
         found += map(_describe_stuck, rows)
-    found += [await asyncio.to_thread(health.check_disk, path) for path in settings.watched_disks]
+    found += [await asyncio.to_thread(_check_disk, path) for path in settings.watched_disks]
     return [finding for finding in found if finding]
+
+
+def _check_disk(path: str) -> Finding | None:
+    if os.path.exists(path):  # noqa: PTH110  never raises
+        return health.check_disk(path)
+    text = f"{path} does not exist or cannot be reached, so its disk is not watched"
+    return fault(f"disk {path}", "disk_missing", text, "mount it, or correct watched_disks")
 
 
 async def check_reported(database: Connection, without: Collection[str] = ()) -> list[Finding]:

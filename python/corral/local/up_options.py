@@ -70,6 +70,7 @@ def parse(
         unit_file.recall_variables(given.dir, given.configuration.variable_names)
     if check_agents:
         given.configuration.check_agents(only_warn=is_unattended)
+    given.configuration.warn_of_missing_paths()
     for directory in {agent.directory for agent in agents.values()}:
         location.warn_if_inside(given.dir, directory)
     return given

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from corral.core.errors import CorralError
 from corral.local import bridge_up, up, up_options
+from corral.local.backups.create import _resolve_paths
 from corral.local.config import agents, toml_text
 from corral.local.stack.bridge import BridgeStack
 from tests.contract.compat.test_stores import release  # noqa: F401
@@ -187,6 +188,62 @@ def test_save_keeps_the_comments_of_a_table_that_it_changes(folder, text):
     assert again.tables == saved.tables
     assert again.description.default_agent == next(iter(saved.tables["agents"]))
     assert not (folder / "c.toml.old").exists()
+
+
+PATH_SETTINGS = """\
+bridge.watched_disks = ["PLACE/data"]
+gateway.metrics_dir = "PLACE/metrics"
+synapse.log_config = "PLACE/logging"
+synapse.modules = [{ module = "m", config.url_path = "not/a/file" }]
+webhooks.ci = { prompt = "Why?", secret_file = "PLACE/secret" }
+agents.far = { url = "http://127.0.0.1:1", avatar = "PLACE/face" }
+agents.live = { kind = "tamq", repo = "shop", socket = "PLACE/socket" }
+"""
+
+
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize("place", ["~", "home"])
+def test_every_path_setting_expands_and_a_missing_path_is_named(folder, monkeypatch, capsys, place):
+    home = folder / "etc/home"
+    home.mkdir(parents=True)
+    monkeypatch.setenv("HOME", str(home))
+    (folder / "etc/c.toml").write_text(PATH_SETTINGS.replace("PLACE", place))
+    described = start("--config etc/c.toml").configuration.description
+    assert described.agents["live"].runner["socket"] == f"{home}/socket"
+    missing = dict(re.findall(r"warning: (\S+): (\S+) does not exist", capsys.readouterr().err))
+    assert missing == {
+        "bridge.watched_disks": f"{home}/data",
+        "gateway.metrics_dir": f"{home}/metrics",
+        "synapse.log_config": f"{home}/logging",
+        "webhooks.ci.secret_file": f"{home}/secret",
+        "agents.far.avatar": f"{home}/face",
+    }
+    for path in missing.values():
+        (home / path).touch()
+    again = start("--config etc/c.toml")
+    assert "warning" not in capsys.readouterr().err
+    in_backup = _resolve_paths(again.configuration.file, again.dir)
+    assert in_backup["bridge"]["watched_disks"] == [f"{home}/data"]
+
+
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize("place", ["~", "home"])
+@pytest.mark.parametrize(
+    "flags",
+    [
+        """--bridge --bridge-setting 'watched_disks=["FILE"]'""",
+        """--bridge --bridge-setting 'agents.scout={"avatar": "FILE"}'""",
+        "--a2a http://127.0.0.1:1 --a2a-token-file=FILE",
+        "--a2a http://127.0.0.1:1 --a2a-setting api_key_file=FILE",
+        "--account @a:corral.test --allow @b:corral.test --password-file=FILE",
+        "--env-file=FILE -- cat",
+        "-- FILE",
+    ],
+)
+def test_a_path_in_a_flag_is_relative_to_the_current_directory(folder, monkeypatch, flags, place):
+    monkeypatch.setenv("HOME", str(folder / "home"))
+    argv = shlex.split(flags.replace("FILE", f"{place}/file"))
+    assert f'"{folder}/home/file"' in up_options.parse(argv, check_agents=False).configuration.text
 
 
 @pytest.mark.suite("quick")

@@ -36,7 +36,7 @@ CODES: Final[Mapping[Kind, str]] = {
     """,
     IF_IT_LASTS: """
         requests_stuck jobs_waiting queue_full room_queue_full worker_dead
-        clock_off split_brain txn_id_wedge
+        clock_off disk_missing split_brain txn_id_wedge
         homeserver_unreachable bridge_unreachable hs_token_wrong registration_differs
         catch_up_failing ghost_not_ours join_failing
         credentials_unreadable login_limited sync_stalled

@@ -78,11 +78,13 @@ def _resolve_paths(config: file.ConfigFile, directory: Path) -> Tables:
     tables, folder = dict(config.tables), config.path.parent
     for key in tables.keys() & description.NAMED_TABLES:
         tables[key] = {name: locate_files(table, folder) for name, table in tables[key].items()}
+    for key in tables.keys() & description.SERVICE_TABLES:
+        tables[key] = locate_files(tables[key], folder)
     local = description.read_local_agents(config.tables, folder, directory)
     if not tables and (saved := last_start.import_agent(directory)):  # release 0.3 is running
         tables["agents"], local = {"scout": {}}, {"scout": saved}
     for name, agent in local.items():
-        for_bridge = agents.read_bridge_settings(tables["agents"][name], folder)
+        for_bridge = agents.read_bridge_settings(tables["agents"][name])
         tables["agents"][name] = agents.describe_agent(agent) | for_bridge
     return tables
 

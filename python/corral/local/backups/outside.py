@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from corral.local.config.paths import locate
+from corral.local.config.paths import is_path_key, locate
 
-PATH_KEYS: Final = ("working_directory", "path", "avatar", "watched_disks", "env_files")
+PATH_KEYS: Final = ("path", "env_files")
 COMMAND_KEYS: Final = ("command", "transcriber")
 
 
@@ -34,7 +34,7 @@ def _list_paths(table: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, 
             yield from ((f"{setting}.{name}", str(path)) for name, path in value.items())
         elif isinstance(value, dict):
             yield from _list_paths(value, f"{setting}.")
-        elif key in PATH_KEYS or key in COMMAND_KEYS or key.endswith("_file"):
+        elif key in PATH_KEYS or key in COMMAND_KEYS or is_path_key(key):
             words = value if isinstance(value, list) else [value]
             yield from ((setting, word) for word in words if _may_be_outside(word))
 

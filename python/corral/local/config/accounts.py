@@ -12,6 +12,7 @@ from corral.bridge.account_settings import USER_ID
 from corral.bridge.limits import AllowList
 from corral.core.errors import ConfigError, UsageError
 from corral.local.config import agents
+from corral.local.config.paths import locate
 from corral.local.config.toml_text import Tables
 from corral.local.stack import agent_host, own_agent
 from corral.local.stack.bridge import A2A_NAME
@@ -150,7 +151,7 @@ def _set_account(agent: Tables, bridge: Tables, flags: Mapping[str, Any]) -> Non
         ("homeserver", bridge, "homeserver_url"),
     ):
         if value := flags.get(flag):
-            table[key] = str(value.absolute()) if isinstance(value, Path) else value
+            table[key] = locate(value) if isinstance(value, Path) else value
 
 
 def remember(stored: Tables, tables: Tables) -> None:

@@ -17,7 +17,7 @@ from corral.bridge.settings import AgentSettings
 from corral.core.errors import ConfigError
 from corral.cowboy import presets, strictjson
 from corral.cowboy.config import McpServer, Runner, SourceConfig
-from corral.local.config.paths import locate, locate_files
+from corral.local.config.paths import locate, locate_command
 from corral.local.stack import own_agent
 from corral.local.stack.own_agent import Chat, OwnAgent
 from corral.local.stack.topology import render_source
@@ -66,8 +66,8 @@ def runs_here(table: Mapping[str, Any]) -> bool:
     return bool(table.keys() & {"command", "preset", "model_url", "model", "kind"})
 
 
-def read_bridge_settings(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
-    return locate_files(_select(table, BRIDGE_KEYS), folder)
+def read_bridge_settings(table: Mapping[str, Any]) -> dict[str, Any]:
+    return _select(table, BRIDGE_KEYS)
 
 
 def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) -> OwnAgent:
@@ -118,8 +118,10 @@ def _locate_programs(runner: dict[str, Any], folder: Path) -> dict[str, Any]:
         match runner.get(key):
             case str():
                 raise ConfigError(f"{key}: must be a list of words, such as [{example}]")
-            case [str(program), *arguments] if "/" in program:
-                runner[key] = [locate(program, folder), *arguments]
+            case list(command):
+                runner[key] = locate_command(command, folder)
+    if isinstance(socket := runner.get("socket"), str) and socket:
+        runner["socket"] = locate(socket, folder)
     if isinstance(projects := runner.get("projects"), dict):
         runner["projects"] = {name: _locate_project(one, folder) for name, one in projects.items()}
     if isinstance(servers := runner.get("mcp_servers"), dict):

@@ -134,9 +134,9 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
         default_agent,
         demo=tables.get("demo", False) or not names or (has_accounts and ECHO in declared),
         bridge={"catch_up_interval_s": CATCH_UP_INTERVAL_S, "watched_disks": [str(directory)]}
-        | _read_bridge_settings(tables, folder, default_agent),
-        gateway=tables.get("gateway", {}),
-        synapse=tables.get("synapse", {}),
+        | locate_files(_read_bridge_settings(tables, default_agent), folder),
+        gateway=locate_files(tables.get("gateway", {}), folder),
+        synapse=locate_files(tables.get("synapse", {}), folder),
         synapse_database=tables.get("synapse_database"),
     )
     _check_agents_exist(declared, [*names, *description.demo_agents])
@@ -195,7 +195,7 @@ def _refuse_managed_settings(tables: Tables) -> None:
                 )
 
 
-def _read_bridge_settings(tables: Tables, folder: Path, default_agent: str) -> dict[str, Any]:
+def _read_bridge_settings(tables: Tables, default_agent: str) -> dict[str, Any]:
     defaults = {**BRIDGE_DEFAULTS, "time_zone": find_local_zone()}
     defaults = _address_defaults(defaults, tables, default_agent)
     settings = _apply_defaults(defaults, tables.get("bridge", {}))
@@ -207,10 +207,10 @@ def _read_bridge_settings(tables: Tables, folder: Path, default_agent: str) -> d
         for name, table in tables.get(key, {}).items():
             agent = table.get("agent", default_agent)
             defaults = _address_defaults({**place, **own_defaults}, tables, agent)
-            entry = _apply_defaults(defaults, locate_files(table, folder))
+            entry = _apply_defaults(defaults, table)
             settings.setdefault(key, {})[name] = entry
     for name, table in tables.get("agents", {}).items():
-        if entry := agents.read_bridge_settings(table, folder):
+        if entry := agents.read_bridge_settings(table):
             settings.setdefault("agents", {})[name] = entry
     return settings
 

@@ -18,7 +18,7 @@ from typing import Final, Self
 
 from corral.core import files
 from corral.core.errors import ConfigError, CorralError
-from corral.local.config import accounts, description, flags, last_start, toml_text
+from corral.local.config import accounts, description, flags, last_start, paths, toml_text
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
 from corral.local.servers import config_files
@@ -110,6 +110,16 @@ class Configuration:
                 if isinstance(error, CorralError):
                     error.message = f"agents.{name}: {error.message}"
                 raise
+
+    def warn_of_missing_paths(self) -> None:
+        """The start goes on, because a disk may be mounted later."""
+        users = self.description.accounts.values()
+        created = [self.directory]
+        created += [accounts.locate_typed_password(self.directory, user) for user in users]
+        for service in description.SERVICE_TABLES:
+            for key, path in paths.list_paths(service, getattr(self.description, service) or {}):
+                if Path(path) not in created and not os.access(path, os.F_OK):
+                    _note(f"warning: {key}: {path} does not exist, or you cannot reach it")
 
     def _needs_work_folder(self, name: str) -> bool:
         """The default folder is created once. An empty one must not replace one that has moved."""

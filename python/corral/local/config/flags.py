@@ -15,6 +15,7 @@ from corral.cowboy import presets, strictjson
 from corral.cowboy.config import BACKGROUND_TIMEOUT_MAX_S, AcpRunner
 from corral.local.config import accounts, agents, last_start
 from corral.local.config.description import BRIDGE_DEFAULTS, NAMED_TABLES, REMOVABLE
+from corral.local.config.paths import locate, locate_command, locate_files
 from corral.local.config.toml_text import Tables
 from corral.local.stack import projects
 from corral.local.stack.bridge import A2A_NAME
@@ -64,9 +65,9 @@ def apply_bridge_flags(tables: Tables, given: argparse.Namespace, agent: str | N
 def read_a2a_flags(given: argparse.Namespace) -> dict[str, Any]:
     table: dict[str, Any] = {"url": given.a2a, "display_name": A2A_NAME.capitalize()}
     if given.a2a_token_file:
-        table["token_file"] = str(given.a2a_token_file.absolute())
+        table["token_file"] = locate(given.a2a_token_file)
     for name, _, value in (setting.partition("=") for setting in given.a2a_setting):
-        table[name] = value.split() if name == "oauth_scopes" else _locate(name, value)
+        table[name] = value.split() if name == "oauth_scopes" else locate_files(value, keys=[name])
     return table
 
 
@@ -79,11 +80,11 @@ def _set_nested(table: Tables, path: Sequence[str], text: str) -> None:
     try:
         value = json.loads(text)
     except ValueError:
-        value = _locate(key, text)
+        value = text
     if isinstance(value, dict) and isinstance(default := BRIDGE_DEFAULTS.get(".".join(path)), dict):
         value = dict.fromkeys(default) | value  # it replaces the whole default
     table.pop(key, None)
-    table |= _replace_nulls({key: value})
+    table |= _replace_nulls({key: locate_files(value, keys=path)})
 
 
 def _replace_nulls(table: Tables) -> Tables:
@@ -96,19 +97,13 @@ def _replace_nulls(table: Tables) -> Tables:
     return replaced
 
 
-def _locate(key: str, text: str) -> str:
-    return str(Path(text).absolute()) if key.endswith("_file") else text
-
-
 def _parse_command(text: str) -> list[str]:
     """Split a command as a shell would, and make its program's path absolute."""
     try:
         words = [text] if "/" in text and os.path.lexists(text) else shlex.split(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
-    if words and "/" in words[0]:
-        words[0] = str(Path(os.path.expanduser(words[0])).absolute())  # noqa: PTH111  never raises
-    return words
+    return locate_command(words)
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -172,7 +167,7 @@ def read_options(
     if given.env or given.env_file:
         if agent is None:
             raise UsageError("--env and --env-file need an agent", hint="add: -- COMMAND")
-        env_files = [str(Path(file).absolute()) for file in given.env_file]
+        env_files = [locate(file) for file in given.env_file]
         agent = replace(agent, env=given.env, env_files=env_files)
     if given.late_output:
         if agent is None:
@@ -217,13 +212,13 @@ def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
             raise UsageError(f"--background-timeout takes 1 to {BACKGROUND_TIMEOUT_MAX_S} seconds")
         settings["background_timeout_s"] = timeout_s
     if given.mcp_config:
-        config = files.read_config(given.mcp_config)
+        path = Path(locate(given.mcp_config))
+        config = files.read_config(path)
         servers = config.get("mcpServers", config)
         if not isinstance(servers, dict):
             raise ConfigError(f"{given.mcp_config}: mcpServers must be an object")
-        folder = given.mcp_config.absolute().parent
         settings["mcp_servers"] = {
-            name: agents.read_mcp_server(folder, f"{given.mcp_config}: server {name}", server)
+            name: agents.read_mcp_server(path.parent, f"{given.mcp_config}: server {name}", server)
             for name, server in servers.items()
         }
     return settings
@@ -241,8 +236,7 @@ def _read_program(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent
     if given.preset:
         runner = agents.read_preset(given.preset)
     if command:
-        program = str(Path(command[0]).absolute()) if "/" in command[0] else command[0]
-        runner |= {"kind": "exec", "command": [program, *command[1:]]}
+        runner |= {"kind": "exec", "command": locate_command(list(command))}
     if given.acp or given.preset:
         if not runner:
             raise UsageError("--acp needs a command", hint="for example: --acp -- gemini --acp")

@@ -1,20 +1,56 @@
-"""Paths in `corral.toml`, which are relative to the file's folder and may begin with `~`."""
+"""Paths in settings, which may begin with `~`.
+
+In `corral.toml` they are relative to the file's folder, and in a flag to the current directory.
+"""
 
 import os
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
+
+_SUFFIXES: Final = ("_file", "_dir", "_directory", "_path")
+_KEYS: Final = ("avatar", "log_config", "watched_disks")
 
 
-def locate(path: str, folder: Path) -> str:
-    return str(folder / os.path.expanduser(path))  # noqa: PTH111  never raises
+def locate(path: str | Path, folder: Path = Path()) -> str:
+    return str((folder / os.path.expanduser(path)).absolute())  # noqa: PTH111  never raises
 
 
-def locate_files(settings: dict[str, Any], folder: Path) -> dict[str, Any]:
-    """Return the settings with every setting that names a file made absolute."""
-    located = dict(settings)
+def locate_command(command: list[Any], folder: Path = Path()) -> list[Any]:
+    """A program without a slash is left for the search in PATH."""
+    match command:
+        case [str(program), *arguments] if "/" in program:
+            return [locate(program, folder), *arguments]
+    return command
+
+
+def locate_files(value: Any, folder: Path = Path(), keys: Sequence[str] = ()) -> Any:
+    """Return a service's settings, or their part below `keys`, with every path made absolute."""
+    if isinstance(value, dict):
+        return {key: locate_files(item, folder, (*keys, key)) for key, item in value.items()}
+    if isinstance(value, list):
+        return [locate_files(item, folder, keys) for item in value]
+    return locate(value, folder) if _is_path(keys, value) else value
+
+
+def list_paths(service: str, settings: Mapping[str, Any], *above: str) -> Iterator[tuple[str, str]]:
+    """Yield each path in a service's settings, with its key as `corral.toml` spells it."""
     for key, value in settings.items():
-        if not isinstance(value, str) or not value:
-            continue
-        if key.endswith("_file") or (key == "avatar" and not value.startswith("mxc://")):
-            located[key] = locate(value, folder)
-    return located
+        for item in value if isinstance(value, list) else [value]:
+            if isinstance(item, dict):
+                yield from list_paths(service, item, *above, key)
+            elif _is_path((*above, key), item):
+                yield ".".join((*(above or [service]), key)), item
+
+
+def is_path_key(key: str) -> bool:
+    return key.endswith(_SUFFIXES) or key in _KEYS
+
+
+def _is_path(keys: Sequence[str], value: object) -> bool:
+    if not isinstance(value, str) or not value or value.startswith("mxc://") or "\0" in value:
+        return False
+    match keys:  # in other tables, such as a webhook's filter, a person chooses the keys
+        case [key] | ["agents" | "webhooks", _, key]:
+            return is_path_key(key)
+    return False

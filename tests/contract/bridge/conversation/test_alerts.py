@@ -145,6 +145,15 @@ async def test_a_filling_disk(bridge, alice, direct, small_disk):
             await asyncio.to_thread((small_disk / "file").unlink)
 
 
+async def test_a_watched_path_that_is_missing(bridge, alice, direct, tmp_path):
+    disk = tmp_path / "data"
+    disk.mkdir()
+    async with watched(bridge, alice, watched_disks=[str(disk)]) as operator:
+        disk.rmdir()
+        async with operator.sees_fault("so its disk is not watched"):
+            disk.mkdir()
+
+
 async def test_a_spent_budget(bridge, alice, direct):
     await bridge.sql.execute("TRUNCATE bridge_usage")
     async with watched(bridge, alice, sender_budget={"runs": 1}) as operator:
