@@ -37,7 +37,7 @@ class Accel(enum.Enum):
         if self is Accel.KVM:
             return ["-accel", "kvm", "-cpu", "host"]
         if self is Accel.CONTAINER:
-            raise VmError(f"a NixOS test driver runs no such containers: unset {VARIABLE}")
+            raise VmError(f"QEMU runs no containers: unset {VARIABLE}")
         # The newest processor whose instructions are cheap to emulate.
         return ["-accel", "tcg,thread=multi,tb-size=256", "-cpu", "Nehalem"]
 

@@ -7,6 +7,7 @@ VM's name from the script's name. Its options vary by version, so they are detec
 import contextlib
 import json
 import os
+import pickle
 import shlex
 import shutil
 import subprocess
@@ -19,18 +20,20 @@ from pathlib import Path
 
 from corral.local.servers.tether import tethered
 from tests import seeds
-from tests.vm import network
+from tests.vm import container, network
+from tests.vm.accel import Accel
 from tests.vm.debian import VmError
 from tests.vm.image import ROOT, image
 from tests.vm.keeper import exit_status
 from tests.vm.machine import Say
 from tests.vm.qemu import Hardware, machine_argv
-from tests.vm.scenario import Scenario, equipped, say
+from tests.vm.scenario import Scenario, accel, equipped, say
 
 GLOBAL_TIMEOUT_S = 3600  # that of a NixOS test
 HELP_TIMEOUT_S = 60
 DISK = Path("disk.qcow2")  # in the state folder of its machine, where the script runs
 CUT = "virtio-net-pci.1"  # what that driver's block() calls the card whose cable it cuts
+RUN_MODULE = ("env", f"PYTHONPATH={ROOT / 'python'}:{ROOT}", sys.executable, "-P", "-m")
 SCRIPT = """\
 #!/bin/sh
 # Starts the machine {name} for a NixOS test driver, which adds options of its own.
@@ -64,9 +67,16 @@ def run(scenario: Scenario, seed: int, program: str, out: Say = say) -> int:
         stack.callback(shutil.rmtree, folder, ignore_errors=True)
         stack.callback(_remove_empty, results)
         ports = network.ports(folder, scenario.hosts) if scenario.several else {}
-        hardware = equipped(scenario, built, folder, ports)
-        starts = {name: start_script(folder, name, one) for name, one in hardware.items()}
         vlans = (network.VLAN,) if scenario.several else ()
+        contained = accel(scenario, built) is Accel.CONTAINER
+        if contained and scenario.several:
+            switch = container.Switch(folder, scenario.hosts)
+            stack.callback(switch.close)
+            ports = switch.ports
+            vlans = ()
+        write_script = write_container_script if contained else start_script
+        hardware = equipped(scenario, built, folder, ports)
+        starts = {name: write_script(folder, name, one) for name, one in hardware.items()}
         plan = Plan(scenario.script, starts, vlans, folder, results)
         argv = [driver, *arguments(shown, plan)]
         out(f"{scenario.name}: {seeds.VARIABLE}={seed}, under {driver}")
@@ -77,6 +87,8 @@ def run(scenario: Scenario, seed: int, program: str, out: Say = say) -> int:
         out(f"{scenario.name}: holds {took}")
     else:
         again = f"./corral vm run {scenario.name} --seed {seed} --driver {shlex.quote(program)}"
+        if contained:
+            again += " --container"
         out(f"{scenario.name}: the driver ended with status {status} {took}; repeat with: {again}")
     return status
 
@@ -150,8 +162,7 @@ def start_script(folder: Path, name: str, hardware: Hardware) -> Path:
     """Writes the script that starts a machine; it keeps the disk that it finds."""
     base = hardware.image.disk
     create = ["qemu-img", "create", "-q", "-f", "qcow2", "-b", str(base), "-F", "raw", str(DISK)]
-    path = f"PYTHONPATH={ROOT / 'python'}:{ROOT}"
-    keeper = ["env", path, sys.executable, "-P", "-m", "tests.vm.keeper", str(os.getpid())]
+    keeper = [*RUN_MODULE, "tests.vm.keeper", str(os.getpid())]
     card = "eth0" if hardware.port else CUT
     machine = machine_argv(name, hardware, DISK, card)
     argv = shlex.join([*keeper, *machine])
@@ -161,6 +172,17 @@ def start_script(folder: Path, name: str, hardware: Hardware) -> Path:
     script = folder / f"run-{name}-vm"
     words = {"name": name, "disk": DISK, "create": shlex.join(create), "argv": argv}
     script.write_text(SCRIPT.format(**words), encoding="utf-8")
+    script.chmod(0o755)
+    return script
+
+
+def write_container_script(folder: Path, name: str, hardware: Hardware) -> Path:
+    """Like `start_script`. The container ends when the driver's monitor socket closes."""
+    hardware_file = folder / f"{name}.pickle"
+    hardware_file.write_bytes(pickle.dumps(hardware))
+    argv = shlex.join([*RUN_MODULE, "tests.vm.container_adapter", name, str(hardware_file)])
+    script = folder / f"run-{name}-vm"
+    script.write_text(f'#!/bin/sh\ncd "$TMPDIR" && exec {argv} "$@"\n', encoding="utf-8")
     script.chmod(0o755)
     return script
 
