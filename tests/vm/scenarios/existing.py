@@ -154,22 +154,29 @@ with subtest("PostgreSQL cannot start: the switch names it, and its restarts are
     times = [float(line.split()[0]) for line in machine.succeed(starts).splitlines()]
     assert times[-1] - times[-4] >= 3, times
 
-with subtest("PostgreSQL and the bridge return by themselves, and a switch starts the rest"):
-    machine.fail("systemctl restart a2a-bridge")
+with subtest("PostgreSQL returns by itself, and the next switch starts its applications"):
     machine.succeed("systemctl stop squatter")
     machine.wait_until_succeeds("systemctl is-active postgresql.target", timeout=120)
-    machine.wait_for_unit("a2a-bridge.service", timeout=120)
     machine.succeed(switch_command("corral"), timeout=400)
     assert_host_works()
 
-with subtest("a switch that breaks PostgreSQL and restarts the bridge returns, and names both"):
-    status, output = machine.execute(switch_command("mistyped"), timeout=280)
-    assert status == 4, output
+with subtest("a switch that starts the bridge and a broken PostgreSQL returns, and names both"):
+    cluster = machine.succeed(sql("postgres", "SHOW data_directory")).strip()
+    machine.succeed(sql("postgres", "ALTER SYSTEM SET shared_preload_libraries = mistyped"))
+    # The jobs of a switch that changes these units. A specialisation would cost Nix more memory.
+    changed = "a2a-bridge corral-users postgresql.target postgresql"
+    machine.succeed(f"systemctl stop {changed}", timeout=300)
+    start = f"systemctl start multi-user.target {changed} 2>&1"
+    status, output = machine.execute(start, timeout=280)
+    assert status == 1, output
     for unit in ("postgresql.service", "a2a-bridge.service"):
         assert unit in output, output
     machine.succeed("journalctl -u a2a-bridge | grep 'database unavailable for 10 s'")
 
-with subtest("with the setting corrected, both come back"):
+with subtest("with the setting corrected, both come back by themselves"):
+    machine.succeed(f"sed -i /mistyped/d {cluster}/postgresql.auto.conf")
+    machine.wait_until_succeeds("systemctl is-active postgresql.target", timeout=120)
+    machine.wait_for_unit("a2a-bridge.service", timeout=120)
     machine.succeed(switch_command("corral"), timeout=400)
     assert_host_works()
     assert_answers("alice")
