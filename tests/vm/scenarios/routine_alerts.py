@@ -39,6 +39,7 @@ with subtest("a few kills are no fault"):
     assert RUNNER not in machine.succeed("corral check-host")
 
 with subtest("a missing environment file causes a restart loop, which alerts"):
+    machine.wait_for_unit(RUNNER)
     machine.succeed(f"rm {VARIABLES}; corral-vm kill {RUNNER}")
     machine.wait_until_succeeds(f"test $(systemctl show -P NRestarts {RUNNER}) -ge 10")
     machine.succeed("systemctl start corral-check-host")
