@@ -360,6 +360,20 @@ class _MemberAlias:
         setattr(instance, self._new, value)
 
 
+class _SubclassMember:
+    """A method or property that only a subclass has now. `home` is `module:Subclass`."""
+
+    def __init__(self, module: str, owner: str, name: str, home: str) -> None:
+        self._paths = f"{module}.{owner}.{name}", f"{home}.{name}"
+        self._name, self._home = name, home
+
+    def __get__(self, instance: object, owner: type) -> object:
+        _warn(*self._paths, stacklevel=2)
+        module, _, class_name = self._home.partition(":")
+        subclass = getattr(importlib.import_module(f"corral.{module}"), class_name)
+        return vars(subclass)[self._name].__get__(instance, owner)
+
+
 class _ForwardingLoader(SourceFileLoader):
     """Load a current module and give it back the names that it lost."""
 
@@ -371,7 +385,8 @@ class _ForwardingLoader(SourceFileLoader):
             class_name, _, old = path.rpartition(".")
             if class_name:
                 class_name = _locate(here, class_name)[1]
-                alias = _MemberAlias(here, class_name, old, new)
+                kind = _SubclassMember if ":" in new else _MemberAlias
+                alias = kind(here, class_name, old, new)
                 setattr(vars(module)[class_name], old, alias)
 
 

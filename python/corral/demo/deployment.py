@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 
 import redis
 
@@ -14,8 +15,11 @@ from corral.local.stack.cowboy import DAEMON, AgentStack, Options
 
 class Deployment(AgentStack):
     def __init__(self, options: Options) -> None:
-        self.board = Board()
         super().__init__(options, self.board.in_flight)
+
+    @cached_property
+    def board(self) -> Board:
+        return Board()
 
     def sender(self, source: str) -> Sender:
         """A client with the source's identity that sends and records."""

@@ -164,3 +164,13 @@ def test_released_scripts_keep_their_paths():
 @pytest.mark.suite("quick")
 def test_an_old_path_runs_as_a_program():
     assert python("-m", "corral.local.scout").stdout == "HI"
+
+
+def test_the_gateway_sides_deployment_keeps_its_recording_methods(reachable):
+    from corral.local.stack.agent_host import GatewaySide
+
+    deployment = GatewaySide(reachable).deployment
+    with pytest.warns(DeprecationWarning, match="has moved"):
+        sender, policies = deployment.sender("a2a"), deployment.policies()
+    assert sender.board is deployment.board
+    assert policies["a2a"].runner == "exec"
