@@ -104,7 +104,7 @@ async def test_codex_ignores_the_key_that_it_saved_under_an_earlier_release(lab)
 
 
 @pytest.mark.parametrize("login", LOGINS)
-async def test_a_persons_login_is_neither_used_nor_changed(lab, login):
+async def test_a_persons_login_is_not_changed(lab, login):
     before = {}
     for name, content in LOGINS[login].items():
         path = lab.root / "person" / name
@@ -113,5 +113,6 @@ async def test_a_persons_login_is_neither_used_nor_changed(lab, login):
     async with house_with(runner_with(lab, login.partition("-")[0], "new-dummy-key")) as house:
         share_channels(house.deployment, lab)
         await house.start()
-        await expect_key(lab, Chat(house), "new-dummy-key")
+        key = "personal" if login == "opencode-key" else "new-dummy-key"  # as the guide says
+        await expect_key(lab, Chat(house), key)
     assert {path: path.read_bytes() for path in before} == before
