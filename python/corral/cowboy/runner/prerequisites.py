@@ -11,6 +11,7 @@ from pathlib import Path
 from corral.core import files
 from corral.core.diagnosis.findings import Finding, fault
 from corral.core.errors import CorralError
+from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.cowboy.runner.acp import mcp
 from corral.cowboy.runner.environment import Inheritance
@@ -33,10 +34,6 @@ def find_missing(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findin
     return list(dict.fromkeys(found))
 
 
-def is_usable_folder(path: str | Path) -> bool:
-    return os.access(f"{path}/.", os.X_OK)
-
-
 def is_repository(directory: Path) -> bool:
     is_bare = all(os.path.lexists(directory / name) for name in ("HEAD", "objects"))
     return is_bare or os.path.lexists(directory / ".git")
@@ -46,6 +43,8 @@ def find_project_problem(project: Mapping[str, str]) -> str | None:
     path = project["path"]
     if not os.path.isdir(path):  # noqa: PTH112  never raises
         return f"{path} is not a directory"
+    if not is_usable_folder(path):
+        return f"{path} is not mounted or not accessible"
     if project.get("checkout") != "shared" and not is_repository(Path(path)):
         return f"{path} is not a git repository"
     return None
@@ -54,7 +53,7 @@ def find_project_problem(project: Mapping[str, str]) -> str | None:
 def _check_folder_and_programs(plan: ExecPlan | AcpPlan, default: Path | None) -> Iterator[Finding]:
     folder = plan.working_directory if isinstance(plan, AcpPlan) else default
     if folder and not is_usable_folder(folder):
-        text = f"the working directory {folder} does not exist or cannot be entered"
+        text = f"the working directory {folder} is missing, not mounted or not accessible"
         yield _describe_fault("folder", text)
     search_path = build_search_path(plan, folder)
     for program in _list_programs(plan):

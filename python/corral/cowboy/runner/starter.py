@@ -8,6 +8,7 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.core.errors import CorralError
+from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
@@ -27,7 +28,6 @@ from corral.cowboy.runner.plan import (
     agent_environment,
     run_environment,
 )
-from corral.cowboy.runner.prerequisites import is_usable_folder
 from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunnerEvent
 from corral.cowboy.runner.run import EchoRun, ExecRun
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot

@@ -12,10 +12,10 @@ from typing import Any, Final, Self
 from urllib.parse import urlsplit
 
 from corral.core.errors import ConfigError, UsageError
+from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
 from corral.cowboy.runner.environment import for_runs, read_variables
-from corral.cowboy.runner.prerequisites import is_usable_folder
 from corral.local.servers.redis import write_private
 from corral.local.stack import projects
 
@@ -101,7 +101,7 @@ class OwnAgent:
         if not is_usable_folder(self.directory):
             raise ConfigError(
                 f"working_directory: {self.directory} does not exist or cannot be entered",
-                hint="restore it, or correct its path",
+                hint="restore or mount it, or correct its path",
             )
         if self.runner.get("projects"):
             projects.check(self.runner["projects"], self.environment().get("PATH"))

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import ConfigError, UsageError
-from corral.cowboy.runner.prerequisites import find_project_problem, is_repository, is_usable_folder
+from corral.core.system.mounts import is_usable_folder
+from corral.cowboy.runner.prerequisites import find_project_problem, is_repository
 
 
 def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict[str, str]]:

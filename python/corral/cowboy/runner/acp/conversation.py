@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.system.mounts import is_usable_folder
 from corral.core.wire import chats
 from corral.core.wire.decisions import FORM_SUFFIX
 from corral.cowboy.quiet import QUIET_REPLY
@@ -430,7 +431,7 @@ class Conversation:
         from acp.connection import Connection
 
         self._channel.create()
-        if not self._cwd.is_dir():
+        if not is_usable_folder(self._cwd):
             raise AgentError(RunOutcome.START_FAILED, FOLDER_MISSING)
         self._directory_id = self._identify_directory()
         self.workplace.provenance.restore()

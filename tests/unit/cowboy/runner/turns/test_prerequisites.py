@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from corral.core.system import mounts
 from corral.cowboy.runner.report import FILE_NAME, read_report
 from tests.unit.cowboy.runner.world import shell
 
@@ -18,6 +19,21 @@ async def test_a_program_runs_only_in_its_folder(runner, tmp_path):
         assert await runner.say("") == f"{folder}\n"
         assert runner.list_missing() == []
         folder.rename(tmp_path / new_name)
+
+
+async def test_a_mount_point_is_missing_until_its_disk_arrives(runner, tmp_path, monkeypatch):
+    folder = tmp_path / "my disk"
+    folder.mkdir()
+    for name in ("FSTAB", "MOUNTS"):
+        monkeypatch.setattr(mounts, name, tmp_path / name)
+    line = f"/dev/sdb1 {tmp_path}/my\\040disk ext4 nofail 0 0\n"
+    mounts.FSTAB.write_text(line)
+    mounts.MOUNTS.touch()
+    await runner.start(working_directory=str(folder))
+    assert "working directory is missing" in (await runner.run("hello")).detail
+    assert runner.list_missing() == ["folder"]
+    mounts.MOUNTS.write_text(line)
+    assert await runner.say("hello") == "hello"
 
 
 @pytest.mark.parametrize("missing", ["folder", "project shop"])

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from corral.core.crashpoints import crashpoint
+from corral.core.system.mounts import is_usable_folder
 from corral.cowboy.config import DEFAULT_PROJECT
 from corral.cowboy.runner.acp import crashpoints, session
 from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
@@ -82,7 +83,7 @@ class Projects:
         if not location.project:
             return ""
         project = self._plan.projects.get(location.project)
-        is_missing = not (location.branch or location.directory.is_dir())
+        is_missing = not (location.branch or is_usable_folder(location.directory))
         if project is None or is_missing:
             detail = f"the project {location.project} is not available; choose one with !project"
             raise AgentError(RunOutcome.START_FAILED, detail)
