@@ -7,6 +7,7 @@ import base64
 import json
 import os
 import shlex
+from contextlib import contextmanager
 
 import pytest
 
@@ -18,7 +19,7 @@ from tests.vm.sample import sample_host
 from tests.vm.scenario import NONE_YET, Scenario, prepared
 
 UID = 1000
-HOME = "/var/lib/ada"
+USERS = {"ada": UID, "bob": UID + 1}
 WAIT_S = 1800
 KEY = 's3cret "$key" \\ 100%'
 CONFIG = """\
@@ -35,22 +36,51 @@ env = ["KEY"]
 USER_MANAGER = "[Service]\nPAMName=\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\nTimeoutStartSec=0\n"
 
 
-def describe_host(wheel):
+def describe_host(wheels):
     host = sample_host()
-    host.users["ada"] = User(  # noqa: S604 - a login shell
-        uid=UID, group="ada", system=False, home=HOME, create_home=True, shell="/bin/sh",
-        description="", extra_groups=[],
-    )  # fmt: skip
-    host.groups["ada"] = Group(gid=UID, members=[])
+    for name, uid in USERS.items():
+        host.users[name] = User(  # noqa: S604 - a login shell
+            uid=uid, group=name, system=False, home=f"/var/lib/{name}", create_home=True,
+            shell="/bin/sh", description="", extra_groups=[],
+        )  # fmt: skip
+        host.groups[name] = Group(gid=uid, members=[])
     host.dropins["user@.service.d/runtime.conf"] = USER_MANAGER
-    text = base64.b64encode(wheel.read_bytes()).decode()
-    host.files[f"/srv/{wheel.name}.base64"] = File(text=text, mode="0444")
+    for wheel in wheels:
+        text = base64.b64encode(wheel.read_bytes()).decode()
+        host.files[locate_in_guest(wheel)] = File(text=text, mode="0444")
     return host
 
 
+def locate_in_guest(wheel):
+    return f"/srv/{wheel.parent.name}.base64"
+
+
+@contextmanager
+def start_guest(host, seed):
+    contained = "CORRAL_VM_ACCEL" not in os.environ  # emulation is ten times slower
+    if contained and (why := container.missing()):
+        pytest.skip(why)
+    scenario = Scenario("install", NONE_YET, {"machine": host}, contained=contained)
+    with prepared(scenario, seed) as run:
+        guest = Guest(run.names()["machine"])
+        guest.machine.wait_for_unit("multi-user.target")
+        try:
+            yield guest
+        except Exception as error:
+            if guest.machine.booted:
+                error.add_note(guest.run_as_root("journalctl --no-pager -n 60"))
+                error.add_note(guest.run("corral logs || true"))
+            raise
+
+
 class Guest:
-    def __init__(self, machine):
+    """A user's shell in the machine."""
+
+    def __init__(self, machine, user="ada"):
         self.machine = machine
+        self.uid = USERS[user]
+        self.home = f"/var/lib/{user}"
+        self.folder = self.home
 
     def run_as_root(self, command, status=0):
         found, output = self.machine.debug(f"({command}) 2>&1", WAIT_S)
@@ -58,10 +88,15 @@ class Guest:
         return output
 
     def run(self, command, status=0):
-        variables = f"HOME={HOME} PATH={HOME}/venv/bin:/usr/bin XDG_RUNTIME_DIR=/run/user/{UID}"
+        variables = f"HOME={self.home} PATH={self.home}/venv/bin:/usr/bin"
+        variables += f" XDG_RUNTIME_DIR=/run/user/{self.uid}"
         variables += f" CORRAL_SYNAPSE_PYTHON=/{servers.SYNAPSE}/bin/python"
-        user = f"setpriv --reuid={UID} --regid={UID} --clear-groups env -i {variables}"
-        return self.run_as_root(f"cd {HOME}; {user} sh -ec {shlex.quote(command)}", status)
+        user = f"setpriv --reuid={self.uid} --regid={self.uid} --clear-groups env -i {variables}"
+        return self.run_as_root(f"cd {self.folder}; {user} sh -ec {shlex.quote(command)}", status)
+
+    def enable_lingering(self):
+        self.run_as_root("systemctl unmask systemd-logind; systemctl start dbus systemd-logind")
+        self.run_as_root("loginctl enable-linger ada")
 
     def boot(self):
         self.machine.start()
@@ -78,11 +113,12 @@ class Guest:
 
 def install_wheel(guest, wheel):
     """The dependencies come from the image, because the guest has no network."""
-    guest.run(f"base64 -d /srv/{wheel.name}.base64 >{wheel.name}")
-    guest.run("python3 -m venv venv")
-    guest.run(f"pip install --quiet --no-index --no-deps {wheel.name}")
-    guest.run(f"cd venv/lib/*/site-packages; echo /{PREFIX}/lib/*/site-packages >pinned.pth; sync")
-    assert guest.run("python -c 'import corral; print(corral.__file__)'").startswith(HOME)
+    guest.run(f"base64 -d {locate_in_guest(wheel)} >{wheel.name}")
+    guest.run("test -d ~/venv || python3 -m venv ~/venv")
+    guest.run(f"pip install --quiet --no-index --no-deps --force-reinstall {wheel.name}")
+    guest.run(f"cd ~/venv/lib/*/site-packages; echo /{PREFIX}/lib/*/site-packages >pinned.pth")
+    guest.run("sync")
+    assert guest.run("python -c 'import corral; print(corral.__file__)'").startswith(guest.home)
 
 
 def install_service(guest):
@@ -93,8 +129,7 @@ def install_service(guest):
     guest.run_as_root(f"systemctl start user@{UID}")  # as a login does
     printed = guest.run(f"KEY={shlex.quote(KEY)} {install}")
     assert "Lingering: off" in printed
-    guest.run_as_root("systemctl unmask systemd-logind; systemctl start dbus systemd-logind")
-    guest.run_as_root("loginctl enable-linger ada")
+    guest.enable_lingering()
     assert "Lingering: on" in guest.run("corral service status")
     return printed
 
@@ -113,14 +148,8 @@ def check_secrets(guest, directory, printed):
 
 @pytest.mark.timeout(3600)
 def test_a_user_installs_reboots_loses_power_restores_and_uninstalls(tmp_path, session_seed):
-    contained = "CORRAL_VM_ACCEL" not in os.environ  # emulation is ten times slower
-    if contained and (why := container.missing()):
-        pytest.skip(why)
     wheel = build(".", tmp_path)
-    scenario = Scenario("install", NONE_YET, {"machine": describe_host(wheel)}, contained=contained)
-    with prepared(scenario, session_seed) as run:
-        guest = Guest(run.names()["machine"])
-        guest.machine.wait_for_unit("multi-user.target")
+    with start_guest(describe_host([wheel]), session_seed) as guest:
         install_wheel(guest, wheel)
         printed = install_service(guest)
         directory = guest.run("corral up --bridge --print-dir").strip()

@@ -1,0 +1,256 @@
+"""An ordinary user follows the README and the manual in one clone, and never cleans up.
+
+The user starts on release 0.4, upgrades, changes the service, and rolls back. The agents have
+accounts on a Synapse that is a system unit of the guest.
+"""
+
+import json
+import re
+import shlex
+import subprocess
+from urllib.parse import quote
+from uuid import uuid4
+
+import pytest
+
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import shown
+from tests.contract.compat.releases import extract_release
+from tests.contract.local.test_install import PIP, build
+from tests.vm import servers
+from tests.vm.test_install import KEY, UID, Guest, describe_host, install_wheel, start_guest
+
+WAIT_S = 180
+URL = "http://127.0.0.1:8008"
+PASSWORD = "correct-horse"
+# The agent is a shell, so it runs what it is asked to. The phone is curl, which cannot decrypt.
+INSTALL = (
+    "corral service install --account @bot:corral.test --allow @me:corral.test "
+    f"--homeserver {URL} --password-file ~/password --env KEY "
+    "--bridge-setting encryption=false --bridge-setting alert_after_s=2 -- sh"
+)
+MIRROR = """
+[agents.mirror]
+comand = ["rev"]
+working_directory = "~/mounted"
+account = "@mirror:corral.test"
+account_password_file = "~/password"
+"""
+HOMESERVER_CONFIG = """\
+from pathlib import Path
+from corral.local.servers.synapse import Options, Synapse
+Synapse(Path.home() / "synapse", Options(port=8008, settings={"modules": []})).write()
+"""
+HOMESERVER_UNIT = f"""\
+[Service]
+Type=notify
+User=bob
+ExecStart=/{servers.SYNAPSE}/bin/synapse_homeserver -c /var/lib/bob/synapse/homeserver.json
+TimeoutStartSec=0
+"""
+
+
+class Phone:
+    """A newly registered Matrix user, who accepts every invitation."""
+
+    def __init__(self, guest, name):
+        self.guest = guest
+        self.token = ""
+        self.chats = {}
+        account = {"username": name, "password": PASSWORD, "auth": {"type": "m.login.dummy"}}
+        self.token = self.call("POST", "/register", account)["access_token"]
+
+    def call(self, method, path, body=None):
+        argv = ["curl", "-sS", "--fail-with-body", "-X", method, f"{URL}/_matrix/client/v3{path}"]
+        if self.token:
+            argv += ["-H", f"Authorization: Bearer {self.token}"]
+        if body is not None:
+            argv += ["-d", json.dumps(body)]
+        return json.loads(self.guest.run_as_root(shlex.join(argv)))
+
+    def accept_invitations(self):
+        uncached = quote(json.dumps({"presence": {"types": [uuid4().hex]}}))
+        for room in self.call("GET", f"/sync?filter={uncached}").get("rooms", {}).get("invite", ()):
+            self.call("POST", f"/join/{quote(room)}", {})
+            for member in self.call("GET", f"/rooms/{quote(room)}/joined_members")["joined"]:
+                self.chats.setdefault(member, quote(room))
+        return self.chats
+
+    def read(self):
+        """Return the texts that the agents have posted, by event id."""
+        texts = {}
+        for room in self.call("GET", "/joined_rooms")["joined_rooms"]:
+            page = self.call("GET", f"/rooms/{quote(room)}/messages?dir=b&limit=500")["chunk"]
+            posted = [event for event in page if event["sender"] != "@me:corral.test"]
+            texts |= {event["event_id"]: shown(event) for event in posted}
+        return texts
+
+    def expect(self, pattern, known=()):
+        def is_posted():
+            self.accept_invitations()
+            new = [text for event, text in self.read().items() if event not in known]
+            return any(re.search(pattern, text) for text in new)
+
+        try:
+            wait.until(is_posted, WAIT_S, pattern)
+        except wait.WaitTimeoutError as error:
+            error.add_note("\n".join(self.read().values()))
+            raise
+
+    def send(self, agent, text):
+        account = f"@{agent}:corral.test"
+        room = wait.until(lambda: self.accept_invitations().get(account), WAIT_S, "an invitation")
+        content = {"msgtype": "m.text", "body": text}
+        self.call("PUT", f"/rooms/{room}/send/m.room.message/{uuid4()}", content)
+
+    def ask(self, agent, text, pattern):
+        known = self.read()
+        self.send(agent, text)
+        self.expect(pattern, known)
+
+    def check_key(self):
+        word = uuid4().hex
+        self.ask("bot", f'test "$KEY" = {shlex.quote(KEY)} && echo {word}', f"^{word}")
+
+
+def build_release(folder):
+    folder.mkdir()
+    extract_release("0.4", folder)
+    options = ["--no-deps", "--no-build-isolation", "--wheel-dir", folder]
+    subprocess.run([*PIP, "wheel", *options, folder], check=True)
+    return next(folder.glob("corral-*.whl"))
+
+
+def start_homeserver(bob):
+    bob.run(f"python -c {shlex.quote(HOMESERVER_CONFIG)}")
+    unit = "/usr/lib/systemd/system/homeserver.service"
+    bob.run_as_root(f"printf %s {shlex.quote(HOMESERVER_UNIT)} >{unit}")
+    bob.run_as_root("systemctl start homeserver")
+    for name in ("bot", "mirror"):
+        Phone(bob, name).call("POST", "/logout", {})
+
+
+def run_trial(guest):
+    printed = guest.run(
+        "rm -f trial.log; corral up --bridge -- rev >trial.log 2>&1 & "
+        "until grep -qs Ctrl-C trial.log; do kill -0 $! || { cat trial.log; exit 1; }; sleep 1; "
+        "done; corral say stressed; kill $!; wait $!"
+    )
+    assert ": desserts" in printed
+
+
+def install_service(guest, phone):
+    """Return the service's directory."""
+    printed = guest.run(f"KEY={shlex.quote(KEY)} {INSTALL}")
+    phone.check_key()
+    return re.search("Deployment: (.*)", printed)[1]
+
+
+def upgrade(guest, phone, wheel, directory):
+    guest.run(f"corral backup --dir {directory} ~/before-upgrade; systemctl --user stop corral")
+    phone.send("bot", "echo meanwhile")
+    install_wheel(guest, wheel)
+    (line,) = guest.run("corral doctor 2>/dev/null", status=1).splitlines()
+    assert line.endswith("start it with: corral service restart")
+    assert f"Deployment: {directory}\n" in guest.run("corral service install")
+    assert guest.run("corral doctor").endswith(" 0 failed\n")
+    phone.expect("^meanwhile")
+    phone.check_key()
+
+
+def read_invocation(guest):
+    return guest.run("systemctl --user show --value -p InvocationID corral")
+
+
+def add_second_agent(guest, phone, directory):
+    before = read_invocation(guest)
+    guest.run(f"mkdir ~/mounted; printf %s {shlex.quote(MIRROR)} >>{directory}/corral.toml")
+    for command in ("up --check", "service restart"):
+        assert "agents.mirror.comand" in guest.run(f"corral {command}", status=78)
+    assert read_invocation(guest) == before
+    guest.run(f"sed -i s/comand/command/ {directory}/corral.toml")
+    guest.run("corral up --check; corral service restart")
+    phone.ask("mirror", "stressed", "^desserts")
+
+
+def boot_without_folder(guest, phone):
+    guest.run("mv ~/mounted ~/unmounted")
+    assert "mounted" in guest.run("corral up --check", status=78)
+    guest.machine.shutdown()
+    guest.boot()
+    guest.run_as_root("systemctl start homeserver")  # late, like a network
+    phone.check_key()
+    phone.ask("mirror", "lost", "working directory is missing")
+    phone.expect("Fault: agent mirror: folder")
+    guest.run("test ! -e ~/mounted; mv ~/unmounted ~/mounted")
+    phone.ask("mirror", "drawer", "^reward")
+    phone.expect("Resolved: agent mirror: folder")
+
+
+def restart_from_chat(guest, phone, directory, action):
+    before = read_invocation(guest)
+    variables = guest.run(f"sort {directory}/service.env")
+    # The turn outlasts the command, as a model's does.
+    phone.ask("bot", f"corral service {action} && sleep 600", "interrupted")
+
+    def is_back():
+        is_new = read_invocation(guest) != before
+        return is_new and guest.run("systemctl --user is-active corral || true") == "active\n"
+
+    wait.until(is_back, WAIT_S, "the service to come back")
+    assert guest.run(f"sort {directory}/service.env") == variables
+    phone.check_key()
+
+
+def restore_as_another_user(guest, bob):
+    guest.run("corral backup ~/for-bob; chmod 700 ~")
+    guest.run_as_root(f"mv {guest.home}/for-bob {bob.home}; chown -R bob {bob.home}/for-bob")
+    printed = bob.run("corral restore --dir restored for-bob")
+    assert f"agents.scout.working_directory: {guest.folder}: Permission denied" in printed
+    assert f"agents.mirror.working_directory: {bob.home}/mounted: No such file" in printed
+    refusal = bob.run("corral service install --dir restored", status=78)
+    assert "agents.scout: working_directory" in refusal
+    assert "Errno" not in refusal
+
+
+def roll_back(guest, phone, wheel, directory):
+    guest.run(f"corral restore --dir {directory} --replace ~/before-upgrade")
+    install_wheel(guest, wheel)
+    guest.run(f"corral service install --dir {directory}")
+    phone.check_key()
+
+
+def uninstall_from_chat(guest, phone):
+    phone.send("bot", "corral service uninstall")
+    guest.machine.wait_until_fails(f"pgrep -u {UID} 'python|postgres|redis'", WAIT_S)
+    assert guest.run("find ~/.config -name corral.service") == ""
+
+
+@pytest.mark.timeout(3600)
+def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path, session_seed):
+    old = build_release(tmp_path / "release")
+    new = build(".", tmp_path)
+    with start_guest(describe_host([old, new]), session_seed) as guest:
+        bob = Guest(guest.machine, "bob")
+        install_wheel(bob, new)
+        start_homeserver(bob)
+        phone = Phone(guest, "me")
+        guest.run_as_root(f"systemctl start user@{UID}")
+        guest.enable_lingering()
+        guest.run(f"mkdir clone; umask 077; echo {PASSWORD} >password")
+        guest.folder += "/clone"
+
+        install_wheel(guest, old)
+        run_trial(guest)
+        directory = install_service(guest, phone)
+        upgrade(guest, phone, new, directory)
+
+        run_trial(guest)
+        assert install_service(guest, phone) == directory
+        add_second_agent(guest, phone, directory)
+        boot_without_folder(guest, phone)
+        for action in ("restart", "install"):
+            restart_from_chat(guest, phone, directory, action)
+        restore_as_another_user(guest, bob)
+        uninstall_from_chat(guest, phone)
+        roll_back(guest, phone, old, directory)
