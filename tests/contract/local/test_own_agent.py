@@ -220,4 +220,4 @@ def test_the_transcriber_is_remembered_and_the_doctor_misses_it(reachable):
     with shell.up():
         sources = json.loads((shell.deployment() / "config/scout/sources.json").read_text())
         assert sources["sources"]["a2a"]["runner"]["transcriber"] == [f"{reachable}/hear", "a b"]
-        assert f"{reachable}/hear: No such file" in shell.run("doctor").stdout
+        assert f"{reachable}/hear: No such file" in shell.run("doctor", status=1).stdout
