@@ -1,15 +1,22 @@
 """Directories, attachments and failure reports of exec runs. Each message is a shell script."""
 
+import asyncio
 import base64
 import json
+import os
 import uuid
 
 import pytest
 import pytest_asyncio
 
 from corral.local.stack.cowboy import DAEMON, RUNNER
+from corral.local.stack.operator_env import operator_variables
+from corral.overview.readers import Readers
+from corral.programs import find_configured
 from tests.contract.agents import Chat, files_of, house_with
-from tests.contract.kit import AGENT, PAIRS, House
+from tests.contract.kit import AGENT, PAIRS, TIMEOUT_S, House
+from tests.harness.console import Console
+from tests.unit.overview.test_console_access import serve_console
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -137,3 +144,23 @@ async def test_only_the_operator_sees_the_tail_of_a_failed_run(house):
     assert "stderr       \\x1b[2Jbad key\n  stdout       partial" in shown.out
     assert "bad key" not in house.log(RUNNER) + house.log(DAEMON)
     assert await chat.output(await chat.say("echo fine; echo warning >&2")) is None
+
+
+@pytest.mark.suite("quick")
+async def test_the_console_shows_no_prompt_reply_or_output(house, blockbuster):
+    blockbuster.deactivate()  # the console reads its page when it starts
+    chat, variables = Chat(house), operator_variables(house.deployment)
+    answered = await chat.say("echo confidential")
+    failed = await chat.say("echo confidential; echo confidential >&2; exit 3")
+    assert "confidential" in (await chat.output(failed))["stderr"]
+    readers = Readers(find_configured(variables), os.environ | variables, TIMEOUT_S)
+    async with serve_console(house.base, readers) as link:
+        get = Console(str(link)).get
+        pages = [await asyncio.to_thread(get, name) for name in ("messages", "status")]
+        for turn in (answered, failed):
+            timeline = await asyncio.to_thread(get, "timeline", id=turn.turn_id)
+            assert timeline["message"]["id"] == turn.turn_id
+            pages.append(timeline)
+    assert {answered.turn_id, failed.turn_id} <= {one["id"] for one in pages[0]["messages"]}
+    assert "exit status 3" in pages[-1]["causes"][0]
+    assert "confidential" not in json.dumps(pages)

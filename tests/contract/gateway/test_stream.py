@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import sqlite3
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
 from corral.core.backoff import Backoff
+from corral.core.redis.connection import NotReplicatedError
 from corral.gateway.domain import Send, State, Task
 from corral.gateway.redis_connection import Endpoint, Stream, connect
 from corral.gateway.relay import FencedError, Inbox, Relay
@@ -159,6 +161,22 @@ async def test_deduplication_key_that_a_kill_left_behind_goes_at_the_next_start(
             return bool(await house.admin("HKEYS", sent) == [b"fence"])
 
         await until_async(swept, WAIT_S, "the marker to be removed")
+
+
+@pytest.mark.suite("quick")
+async def test_an_entry_is_not_published_until_a_replica_has_it(house, tmp_path):
+    where = stream(house)
+    where = replace(where, options=replace(where.server, min_replicas=1, replica_timeout_ms=1))
+    async with Gateway(tmp_path / "gateway.db") as gateway:
+        await gateway.send(ANN, Send("m", "hello"))
+        [one] = await gateway.take_deliveries(AGENT, 9)
+    async with contextlib.aclosing(await connect(where)) as client:
+        inbox = Inbox(client, where)
+        await inbox.attach(frozenset())
+        for _ in range(2):  # the retry finds the entry on the primary
+            with pytest.raises(NotReplicatedError):
+                await inbox.add(one)
+    assert await house.admin("XLEN", where.inbox) == 1
 
 
 @pytest.mark.suite("quick")

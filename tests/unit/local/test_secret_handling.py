@@ -7,6 +7,7 @@ import pytest
 
 from corral.core.errors import ConfigError, UsageError
 from corral.local import service, unit_file, up_options
+from corral.local.stack.bridge import BridgeStack, Options
 from corral.local.stack.mode import Mode
 
 SECRET = "correct-horse"
@@ -179,3 +180,14 @@ def test_an_account_cannot_take_over_a_folder_with_its_own_homeserver(folder):
     (folder / "synapse/homeserver.json").write_text("{}")
     with pytest.raises(ConfigError, match="without a Matrix account"):
         parse(folder, *ACCOUNT)
+
+
+def test_the_encryption_key_is_never_replaced(tmp_path):
+    options = Options(tmp_path, settings={"encryption": True})
+    file = BridgeStack(options).key_file
+    key = file.read_text()
+    assert BridgeStack(options).key_file.read_text() == key
+    file.unlink()
+    with pytest.raises(ConfigError, match=r"encryption key .* is missing"):
+        BridgeStack(options)
+    assert not file.exists()

@@ -17,11 +17,11 @@ API = [f"/api/{name}" for name in ("messages", "status", "activity", "tables", "
 
 
 @contextlib.asynccontextmanager
-async def serve_console(directory):
+async def serve_console(directory, readers=None):
     loop = asyncio.get_running_loop()
     announced = loop.create_future()
     serving = asyncio.create_task(
-        console.serve(Readers([], {}, 1), 0, [directory], announced.set_result)
+        console.serve(readers or Readers([], {}, 1), 0, [directory], announced.set_result)
     )
     await asyncio.wait([announced, serving], return_when=asyncio.FIRST_COMPLETED)
     try:

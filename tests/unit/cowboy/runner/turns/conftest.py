@@ -39,12 +39,15 @@ class Runner:
         (folder / "decisions").touch()
         os.mkfifo(folder / "continue")
 
-    async def start(self, *, late_output=False, env_files=(), directory=None, **settings):
+    async def start(
+        self, *, late_output=False, late_per_hour_max=60, env_files=(), directory=None, **settings
+    ):
         """Start, or restart, with these settings of the source's `runner`."""
         await self.stop()
+        self._events = asyncio.Queue()
         config = sources(**{"kind": "acp", "command": STUB, **settings})
         config.sources["a2a"] = config.sources["a2a"].model_copy(
-            update={"late_output": late_output}
+            update={"late_output": late_output, "late_per_hour_max": late_per_hour_max}
         )
         inherited = {
             "PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}",
@@ -101,9 +104,12 @@ class Runner:
         assert question.approval, question
         return await self.run(text, approval=question.approval.encode(), **fields)
 
+    def resume_agent(self):
+        (self.folder / "continue").write_bytes(b"")
+
     async def continue_late(self):
         """Let the agent run the steps after `end`, and return its first output."""
-        (self.folder / "continue").write_bytes(b"")
+        self.resume_agent()
         return await self.wait_for(Late)
 
 

@@ -11,6 +11,7 @@ Each line of a prompt is one step:
     show KEY         reply with `mode`, `cwd`, `sessionId` or `mcpServers`
     error TEXT       end the prompt with an error
     end              end the prompt, so that the next steps are late output
+    pause            wait until the test resumes the agent, as after `end`
 
 Any other line is echoed.
 """
@@ -83,7 +84,10 @@ def run_step(line, request_id):
         case "end":
             send(id=request_id, result={"stopReason": "end_turn"})
             # Messages that arrive with the response would still count as the prompt's.
-            os.close(os.open(os.environ["CONTINUE"], os.O_RDONLY))
+            run_step("pause", request_id)
+        case "pause":
+            with open(os.environ["CONTINUE"]) as fifo:  # noqa: PTH123
+                fifo.read()
         case _:
             say(line)
 

@@ -3,6 +3,7 @@
 import pytest
 
 from corral.core.wire import chats
+from corral.cowboy.runner.acp import late_output
 from corral.cowboy.runner.acp.mode_locks import is_as_strict
 
 
@@ -56,6 +57,18 @@ async def test_the_lock_outlasts_the_runner_and_the_conversation_in_its_own_room
 async def test_the_owner_or_an_admin_lifts_the_lock(locked, who):
     await locked.say("!mode default", **who)
     assert await read_mode(locked, sender=b"eve") == "default"
+
+
+async def test_an_answer_inherits_its_chat_but_no_admin_rank(locked, monkeypatch):
+    monkeypatch.setattr(late_output, "QUIET_S", 0)
+    await locked.start(late_output=True)
+    await locked.say("end\nask execute rm", sender=b"bob", admin=True)
+    question = (await locked.continue_late()).result
+    result = await locked.answer(
+        question, "no, do this\nask switch_mode plan", sender=b"bob", chat=None
+    )
+    assert b"Only ada" in result.reply
+    assert locked.decisions == ["reject_once", "reject_once"]
 
 
 @pytest.mark.parametrize(
