@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from corral.bridge.account.discovery import check_homeserver, discover_homeserver
+from corral.bridge.account.discovery import LOOPBACK_HOSTS, check_homeserver, discover_homeserver
 from corral.bridge.account.doctor import check_accounts
 from corral.bridge.account.problems import ADVICE
 from corral.bridge.ledger.database import Target
@@ -32,7 +32,6 @@ from corral.local.stack.bridge import BRIDGE, BridgeStack
 RECORD_FILE: Final = "accounts.json"  # the accounts with which the deployment has been ready
 REQUEST_TIMEOUT_S: Final = 20.0
 FAILING_MAX_S: Final = 10.0  # how long a first sync may keep failing
-LOOPBACK_HOSTS: Final = ("127.0.0.1", "::1", "localhost")
 PASSWORD_PROBLEMS: Final = ("password_wrong", "password_unsupported", "credentials_unreadable")
 SHOWN_WARNINGS: Final = ("device_unsigned", "account_shared", "chat_not_opened")
 

@@ -42,3 +42,15 @@ def test_a_missing_repository_is_no_shared_project(tmp_path):
     words = ("--service", "--project", f"shop={tmp_path}/gone", "--acp", "--", "cat")
     agent = configure(tmp_path, *words).description.agents["scout"]
     assert agent.runner["projects"]["shop"]["checkout"] == "clone"
+
+
+@pytest.mark.parametrize(
+    "server", ['command = "./gone"', 'url = "http://127.0.0.1:1"\ntoken_file = "gone"']
+)
+def test_a_check_names_what_an_mcp_server_lacks(tmp_path, capsys, server):
+    agent = '[agents.scout]\ncommand = ["cat"]\nkind = "acp"\n'
+    (tmp_path / "corral.toml").write_text(f"{agent}[agents.scout.mcp_servers.wiki]\n{server}\n")
+    configure(tmp_path, "--check")
+    warning = capsys.readouterr().err
+    assert "mcp_servers.wiki" in warning
+    assert f"{tmp_path}/gone" in warning

@@ -12,7 +12,7 @@ from corral.core.http.client import find_cause, open_session
 
 TIMEOUT_S: Final = 20.0
 RESPONSE_MAX_BYTES: Final = 65_536
-_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+LOOPBACK_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 _FAILURES: Final = (aiohttp.ClientError, TimeoutError, ValueError)
 _HINT: Final = "check the account's user id, or set homeserver_url (--homeserver)"
 
@@ -57,14 +57,16 @@ def _list_origins(server_name: str) -> list[URL]:
         written = URL(f"https://{server_name}")
     except ValueError:
         return []
-    other = written.with_scheme("http") if written.host in _LOOPBACK else written.with_port(None)
+    other = (
+        written.with_scheme("http") if written.host in LOOPBACK_HOSTS else written.with_port(None)
+    )
     return list(dict.fromkeys([written, other]))
 
 
 async def _ask_origin(http: aiohttp.ClientSession, origin: URL) -> str | None:
     named = await _fetch_json(http, origin / ".well-known/matrix/client")
     url = URL((as_text(as_dict(named, "m.homeserver").get("base_url")) or str(origin)).rstrip("/"))
-    if url.scheme != "https" and not (origin.host in _LOOPBACK and url.host in _LOOPBACK):
+    if url.scheme != "https" and not (origin.host in LOOPBACK_HOSTS and url.host in LOOPBACK_HOSTS):
         raise UnavailableError(f"{origin.host} names a homeserver without HTTPS", hint=_HINT)
     return str(url) if await _is_homeserver(http, url) else None
 

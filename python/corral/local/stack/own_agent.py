@@ -5,7 +5,7 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Self
@@ -15,6 +15,7 @@ from corral.core.errors import ConfigError, UsageError
 from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
+from corral.cowboy.runner.acp import mcp
 from corral.cowboy.runner.environment import for_runs, read_variables
 from corral.local.servers.redis import write_private
 from corral.local.stack import projects
@@ -109,9 +110,8 @@ class OwnAgent:
             return
         program = self.runner["command"][0]
         variables = {**self.environment(), **self.runner.get("environment", {})}
-        if transcriber := self.runner.get("transcriber"):
-            for found in check_command("transcriber", transcriber, variables.get("PATH")):
-                print(f"up: warning: transcriber: {found.text} ({found.hint})", file=sys.stderr)
+        for warning in self._check_optional_parts(variables.get("PATH")):
+            print(f"up: warning: {warning}", file=sys.stderr)
         has_rules = Path(program).name == "gemini" and Path(self.directory, "GEMINI.md").exists()
         if has_rules and "GEMINI_CLI_TRUST_WORKSPACE" not in variables:
             warning = "Gemini CLI ignores GEMINI.md unless it trusts this folder"
@@ -130,6 +130,20 @@ class OwnAgent:
                 package = f"{preset.npm}@{preset.version}"
                 hint = f"install it with: npm install -g --prefix ~/.local {package}"
         raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
+
+    def _check_optional_parts(self, search_path: str | None) -> Iterator[str]:
+        """The agent still answers without its transcriber or an MCP server."""
+        commands = {"transcriber": self.runner.get("transcriber")}
+        for name, server in self.runner.get("mcp_servers", {}).items():
+            if server.get("command"):
+                commands[f"mcp_servers.{name}"] = [server["command"]]
+            for path in mcp.list_server_secrets(server):
+                if not os.access(path, os.R_OK):
+                    yield f"mcp_servers.{name}: {path} does not exist, or you cannot read it"
+        for setting, command in commands.items():
+            if command:
+                for found in check_command(setting, command, search_path):
+                    yield f"{setting}: {found.text} ({found.hint})"
 
 
 def http_url(text: str) -> str:

@@ -28,16 +28,13 @@ class ServerError(Exception):
 
 
 def list_secret_files(plan: AcpPlan) -> list[Path]:
-    return [
-        _locate(plan, name)
-        for server in plan.mcp_servers.values()
-        for name in (
-            *server["env_files"].values(),
-            *server["header_files"].values(),
-            server["token_file"],
-        )
-        if name
-    ]
+    servers = plan.mcp_servers.values()
+    return [_locate(plan, name) for server in servers for name in list_server_secrets(server)]
+
+
+def list_server_secrets(server: Mapping[str, Any]) -> list[str]:
+    names = [*server.get("env_files", {}).values(), *server.get("header_files", {}).values()]
+    return [name for name in (*names, server.get("token_file")) if name]
 
 
 def describe_server(plan: AcpPlan, name: str, capabilities: Mapping[str, Any]) -> dict[str, object]:
