@@ -99,7 +99,9 @@ class Chat:
         self._serving = asyncio.create_task(self.bridge._serve(self._stop))
 
         async def has_started():
-            assert not self._serving.done(), self._serving.exception()
+            if self._serving.done():
+                await self.stop()  # raises the bridge's error
+                raise AssertionError("the bridge has stopped")
             return await self.bridge.ready() == unready
 
         await until_async(has_started, PATIENCE_S, unready or "readiness")

@@ -30,6 +30,8 @@ class StubHomeserver:
         self.media, self.account_data = {}, {}
         self.keys = defaultdict(lambda: defaultdict(dict))  # as `/keys/query` and `/claim` return
         self.to_devices = defaultdict(list)  # what the bridge sent, by user and device
+        self.withheld = []  # the user, device and code of each key that the bridge withheld
+        self.tokens, self.expired_tokens = [], set()  # `tokens` has each request's access token
         self.account = "@scout:example.org"  # whom a password or an access token belongs to
         self._changed, self._now_ms = asyncio.Event(), 0
 
@@ -72,6 +74,9 @@ class StubHomeserver:
 
     async def handle(self, request):
         self.paths.append(request.path)
+        self.tokens.append(request.headers.get("Authorization", "").removeprefix("Bearer "))
+        if self.tokens[-1] in self.expired_tokens:
+            return refuse(401, "M_UNKNOWN_TOKEN")
         for part, respond in self.responses.items():
             if part in request.path:
                 return respond()
@@ -82,6 +87,8 @@ class StubHomeserver:
             case ["upload"]:
                 self.media["upload"] = body
                 found = {"content_uri": "mxc://example.org/upload"}
+            case ["sync"] if not request.query.get("since", "0").isdigit():
+                return refuse(400, "M_UNKNOWN")
             case ["sync"]:
                 found = await self._sync(user, request.query)
             case ["rooms", room_id, "send", kind, _]:
@@ -133,11 +140,17 @@ class StubHomeserver:
                 return self.keys
             case ["keys", "upload"] if "device_keys" in body:
                 self.publish_device(body["device_keys"], body["fallback_keys"])
-            case ["sendToDevice", "m.room.encrypted", _]:
-                for owner, devices in body["messages"].items():
-                    for device, content in devices.items():
-                        self.to_devices[owner, device].append({"sender": user, "content": content})
+            case ["sendToDevice", kind, _]:
+                self._record_to_devices(user, kind, body["messages"])
         return {}
+
+    def _record_to_devices(self, sender, kind, messages):
+        for owner, devices in messages.items():
+            for device, content in devices.items():
+                if kind == "m.room.encrypted":
+                    self.to_devices[owner, device].append({"sender": sender, "content": content})
+                elif kind == "m.room_key.withheld":
+                    self.withheld.append((owner, device, content["code"]))
 
     def publish_device(self, device_keys, fallback_keys):
         user, device = device_keys["user_id"], device_keys["device_id"]

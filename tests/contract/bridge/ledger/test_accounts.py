@@ -5,23 +5,40 @@ from unittest.mock import patch
 import pytest
 from aiohttp import web
 from mautrix.api import Method
+from mautrix.errors import MatrixConnectionError
 
-from corral.bridge.account.session import AccountError
+from corral.bridge.account import session
+from corral.bridge.account.session import SQL, Account, AccountError
 from corral.bridge.appservice.server import Intake
 from corral.bridge.errors import LedgerError
+from corral.bridge.matrix.api import HomeserverError
+from corral.bridge.settings import AgentSettings
 from tests.contract.bridge.ledger.chat import SCOUT
 from tests.contract.bridge.ledger.kit import ALICE
-from tests.contract.bridge.ledger.stub_homeserver import refuse
+from tests.contract.bridge.ledger.stub_homeserver import SYNC_EVENTS, refuse
 
 pytestmark = pytest.mark.suite("quick")
 
 
 @pytest.fixture
-def start(chat, tmp_path):
+def secret(tmp_path):
     (tmp_path / "secret").write_text("a password")
+    return tmp_path / "secret"
 
+
+@pytest.fixture
+async def account(chat, secret):
+    """An account with a stored session. The bridge does not run."""
+    await session.add_account(chat.ledger, SCOUT, chat.url)
+    await chat.ledger.execute(SQL["save_session"], SCOUT, "DEVICE", "old", "old-refresh", 1)
+    agent = AgentSettings(url=chat.url, account=SCOUT, account_password_file=secret)
+    return Account(agent, chat.url, chat.ledger, chat.http, may_log_in=True)
+
+
+@pytest.fixture
+def start(chat, secret):
     async def start_account(credential="account_password_file", **settings):
-        scout = {"account": SCOUT, credential: tmp_path / "secret"}
+        scout = {"account": SCOUT, credential: secret}
         await chat.start(scout=scout, allowed_senders=["@a*:example.org"], **settings)
 
     return start_account
@@ -53,6 +70,21 @@ async def test_the_whole_gap_is_read_after_an_outage_even_if_that_fails_at_first
     await ask(chat, "newest")
     assert chat.prompts == ["reply a", "reply b", "reply c", "reply newest"]
     assert chat.server.count_requests("/login") == 1
+
+
+async def test_a_forgotten_position_loses_no_message_and_runs_no_history(chat, start):
+    await session.add_account(chat.ledger, SCOUT, chat.url)
+    await chat.ledger.execute(
+        "UPDATE bridge_accounts SET position = 'forgotten',"
+        " first_sync_at = now() - interval '1 day', synced_at = now() - interval '1 minute'"
+    )
+    for word, age_min in (("old", 30), ("missed", 2)):
+        chat.add_message(f"@scout reply {word}")["unsigned"]["age"] = age_min * 60_000
+    for _ in range(SYNC_EVENTS):
+        chat.add_message("chatter")
+    await start()
+    await chat.wait_for_post("missed")
+    assert await chat.ledger.fetchval("SELECT count(*) FROM bridge_delegations") == 1
 
 
 async def test_the_position_moves_only_after_its_events_are_stored(chat, start):
@@ -114,3 +146,39 @@ async def test_the_password_does_not_follow_a_redirect(chat, start):
     await start(unready="first_sync")
     await chat.wait_for(lambda: chat.server.count_requests("/login") > 1, "a second attempt")
     assert chat.server.count_requests("/moved") == 0
+
+
+async def test_a_refreshed_token_is_used_only_after_it_is_stored(chat, account):
+    issued = {"access_token": "new", "refresh_token": "new-refresh"}
+    chat.server.responses["/refresh"] = lambda: web.json_response(issued)
+    chat.server.expired_tokens.add("old")
+    dying = SQL["save_session"].replace("*", "*, pg_terminate_backend(pg_backend_pid())")
+    with patch.object(session, "SQL", {**SQL, "save_session": dying}):
+        for _ in range(2):  # the second request would use a token that the first kept in memory
+            with pytest.raises(MatrixConnectionError):
+                await account.request(Method.GET, "joined_rooms")
+    assert "new" not in chat.server.tokens
+    await account.request(Method.GET, "joined_rooms")
+    stored = await chat.ledger.fetchrow("SELECT access_token, refresh_token FROM bridge_accounts")
+    assert (dict(stored), chat.server.tokens[-1]) == (issued, "new")
+    assert chat.server.count_requests("/login") == 0
+
+
+async def test_a_login_needs_an_unknown_token_and_a_refused_refresh(chat, account):
+    async def fail_request(path, status, errcode):
+        with (
+            patch.dict(chat.server.responses, {path: lambda: refuse(status, errcode)}),
+            pytest.raises(HomeserverError),
+        ):
+            await account.request(Method.GET, "joined_rooms")
+        assert chat.server.count_requests("/login") == 0
+
+    chat.server.responses["/refresh"] = lambda: refuse(401, "M_UNKNOWN_TOKEN")
+    outages = [(429, "M_LIMIT_EXCEEDED"), (500, "M_UNKNOWN")]
+    for refusal in [(401, ""), (401, "M_USER_LOCKED"), (403, "M_FORBIDDEN"), *outages]:
+        await fail_request("/joined_rooms", *refusal)
+    chat.server.expired_tokens.add("old")
+    for refusal in outages:
+        await fail_request("/refresh", *refusal)
+    await account.request(Method.GET, "joined_rooms")
+    assert chat.server.count_requests("/login") == 1

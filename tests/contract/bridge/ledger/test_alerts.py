@@ -6,7 +6,7 @@ import re
 import pytest
 from aiohttp import web
 
-from corral.bridge.alerts import outages
+from corral.bridge.alerts import operator_room, outages
 from corral.bridge.faults import SQL, check_health
 from corral.bridge.intake import room_notices
 from corral.bridge.webhooks import server as webhook_server
@@ -74,6 +74,16 @@ async def test_there_is_no_heartbeat_while_the_operator_has_not_joined(chat):
     await start(chat, BOB)
     await chat.wait_for_post("Fault: disk", "!alerts:example.org")
     await chat.wait_for(lambda: chat.server.count_requests("m.room.name"), "the next check")
+    assert chat.server.count_requests("/heartbeat") == 0
+
+
+async def test_there_is_no_heartbeat_while_an_old_alert_is_undelivered(chat):
+    await chat.ledger.execute(operator_room.SQL["add_message"], "alert-1", "Fault: disk")
+    await chat.ledger.execute("UPDATE bridge_room_notices SET created_at = now() - interval '3 m'")
+    chat.server.responses["/send/"] = lambda: refuse(502, "")
+    await start(chat, DIRECT)
+    for _ in range(2):  # each check stores the room before it decides on a heartbeat
+        await chat.wait_for_row("DELETE FROM bridge_operator_rooms RETURNING true")
     assert chat.server.count_requests("/heartbeat") == 0
 
 

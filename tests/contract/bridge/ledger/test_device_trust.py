@@ -8,8 +8,9 @@ from vodozemac import Account, GroupSession
 
 import corral.bridge.encryption.rooms  # noqa: F401  the service would import it inside the loop
 from corral.bridge import ids
-from corral.bridge.encryption import attachments, outbound, protocol
-from tests.contract.bridge.ledger.chat import CAROL, SCOUT, edit
+from corral.bridge.encryption import attachments, inbound, outbound, protocol
+from corral.bridge.worker import readers
+from tests.contract.bridge.ledger.chat import CAROL, DIRECT, SCOUT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import reply, text
 
@@ -47,7 +48,7 @@ class Phone:
     async def ask(self, body, **content):
         return await self.chat.outcome(await self.send(self.encrypt(body, **content)))
 
-    def read(self):
+    def read(self, room=ROOM):
         """Return the contents of the agent's posts that this device can decrypt, by body."""
         sessions, contents = [], {}
         for event in self.chat.server.to_devices[self.user, self.name]:
@@ -55,9 +56,9 @@ class Phone:
             session, plaintext = message.decrypt(sessions)
             sessions.append(session)
             key = message.room_key(plaintext).session
-            for post in self.chat.find_posts("ciphertext"):
+            for post in self.chat.find_posts("ciphertext", room):
                 with contextlib.suppress(ValueError):
-                    content = protocol.decrypt_event(key, ROOM, post)["content"]
+                    content = protocol.decrypt_event(key, room, post)["content"]
                     contents[content["body"]] = content
         return contents
 
@@ -139,6 +140,11 @@ async def test_cross_signed_only_shuts_out_every_other_device(chat):
     assert await alice.ask("@scout reply second") == "answered"
     assert {"first", "second"} <= alice.read().keys()
     assert unverified.read() == reset.read() == {}
+    assert set(chat.server.withheld) == {
+        (ALICE, "NEW", "m.unverified"),
+        (BOB, "PHONE", "m.unverified"),
+        (BOB, "RESET", "m.unverified"),
+    }
 
 
 async def test_a_room_whose_state_cannot_be_read_counts_as_encrypted(chat):
@@ -151,11 +157,12 @@ async def test_a_room_whose_state_cannot_be_read_counts_as_encrypted(chat):
     assert chat.find_posts("top secret") == []
 
 
-async def test_a_restored_device_is_replaced(chat):
+async def test_a_restored_device_is_replaced_even_if_its_sync_position_is_forgotten(chat):
     await start(chat)
     await chat.stop()
     restore = "UPDATE bridge_devices SET revision = revision - 1 RETURNING device_id"
     old = await chat.ledger.fetchval(restore)
+    await chat.ledger.execute("UPDATE bridge_devices SET sync_position = 'forgotten'")
     await start(chat)
     await chat.wait_for(lambda: chat.server.count_requests(f"devices/{old}") > 2, "its deletion")
     assert await chat.ledger.fetchval("SELECT device_id FROM bridge_devices") != old
@@ -171,8 +178,62 @@ async def test_a_missed_room_key_is_sent_later_only_to_a_trusted_device(chat, mo
     assert unverified.read() == {}
 
 
-async def test_what_the_agent_or_the_asker_cannot_read_is_recorded(chat):
+async def test_a_damaged_message_or_withheld_key_gets_a_notice_at_once_but_chatter_none(chat):
     alice = Phone(chat, ALICE)
-    await start(chat)
+    device = alice.identity.device
+    await start(chat, encryption_key_wait_s=3_600)
     assert await chat.outcome(await alice.send({"ciphertext": "damaged"})) == "undecryptable"
-    assert await chat.ask("@scout reply x", BOB) == "reply_unreadable"
+
+    def withhold(room, code, by=ALICE):
+        megolm = GroupSession()
+        notice = protocol.withheld_event(device, room, megolm.session_id, code)
+        chat.server.add(None, by, protocol.WITHHELD, notice)
+        content = protocol.encrypt_event(device, megolm, room, "m.room.message", text("hello"))
+        return chat.server.add(room, ALICE, protocol.ENCRYPTED, content)
+
+    may_arrive = withhold(ROOM, "m.no_olm"), withhold(ROOM, "m.unverified", by=BOB)
+    chatter, request = withhold(ROOM, "m.unverified"), withhold(DIRECT, "m.unverified")
+    assert await chat.outcome(await chat.deliver(chatter)) is None
+    await chat.deliver(request)
+    await chat.wait_for_post("your client withheld its key", DIRECT)
+    for event in may_arrive:
+        assert await chat.bridge._encryption.decrypt(event) is inbound.Failure.NO_KEY
+
+
+async def test_a_reply_waits_a_limited_time_and_only_for_an_asker_who_signed_out(chat, monkeypatch):
+    monkeypatch.setattr(readers, "RETRY_MIN_S", 0.02)
+    alice = Phone(chat, ALICE)
+    await start(chat, placeholder_after_s=0)
+    request = await alice.send(alice.encrypt("@scout task inf awaited"))
+    await chat.wait_for_post("ciphertext")
+    del chat.server.keys["device_keys"][ALICE]
+    chat.agent.finish()
+    await chat.wait_for_row("SELECT error_code = 'asker_has_no_device' FROM bridge_delegations")
+    laptop = Phone(chat, ALICE, "LAPTOP")
+    assert await chat.outcome(request) == "answered"
+    assert "awaited" in laptop.read()  # not an edit of the placeholder, which it cannot read
+
+    assert await chat.ask("@scout reply x", BOB) == "reply_unreadable"  # he never had a device
+    del chat.server.keys["device_keys"][ALICE]
+    overdue = await chat.write("@scout reply x")
+    await chat.wait_for_row(
+        "UPDATE bridge_delegations SET reply_pending_at = '2020-01-01'"
+        " WHERE event_id = $1 AND reply_pending_at IS NOT NULL RETURNING true",
+        overdue,
+    )
+    assert await chat.outcome(overdue) == "reply_unreadable"
+
+
+async def test_after_a_room_upgrade_an_asker_outside_the_new_room_reads_only_their_reply(chat):
+    alice, bob, new = Phone(chat, ALICE), Phone(chat, BOB), "!new:example.org"
+    chat.server.create_room(new, ALICE, SCOUT, predecessor={"room_id": ROOM})
+    chat.server.set_state(new, "m.room.encryption", algorithm=protocol.MEGOLM)
+    chat.server.set_state(ROOM, "m.room.tombstone", replacement_room=new)
+    await start(chat)
+    await bob.ask("@scout reply moved")
+    chat.server.set_member(ROOM, BOB, "leave")
+    await bob.ask("@scout reply left")
+    chat.server.set_member(ROOM, BOB)
+    chat.server.set_member(new, BOB, "ban")
+    await bob.ask("@scout reply banned")
+    assert (list(bob.read(new)), list(alice.read(new))) == (["moved"], ["moved", "left", "banned"])

@@ -15,6 +15,7 @@ from corral.bridge.ledger.database import Ledger, Target, check_sessions, connec
 from corral.bridge.ledger.leader_lock import Replica
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
+from tests.contract.bridge.ledger.chat import Chat
 from tests.contract.bridge.ledger.kit import mention
 from tests.harness.pooler import Pooler
 
@@ -44,6 +45,7 @@ async def test_sessions_of_our_own_are_recognised(one_target: Target) -> None:
     assert (await ledger_facts(one_target)).error is None
 
 
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("strict", [True, False])
 async def test_a_pooler_that_is_not_declared_is_refused_with_what_to_do(
     one_target: Target, tmp_path: Path, strict: bool
@@ -54,6 +56,9 @@ async def test_a_pooler_that_is_not_declared_is_refused_with_what_to_do(
         found = (await ledger_facts(target)).error
         assert found is not None
         assert (found.code, found.exit_code) == ("database_pooled", 78)
+        async with Chat(target).open() as chat:
+            with pytest.raises(PooledError, match="set database_pooled"):
+                await chat.start()
 
 
 async def test_the_intakes_lock_is_not_stranded_behind_a_pooler(
