@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from itertools import cycle
 
 import pytest
 from aiohttp import web
@@ -47,22 +48,23 @@ async def test_an_unknown_outcome_and_a_spent_budget_are_faults(chat):
     assert chat.find_posts("secret", DIRECT) == []
 
 
-async def test_an_alert_outlasts_refusals_and_a_long_outage(chat, monkeypatch):
+async def test_an_alert_outlasts_refusals_and_a_long_outage_which_stops_the_heartbeat(
+    chat, monkeypatch
+):
     monkeypatch.setattr(room_notices, "RETRY_S", 0.0)
     monkeypatch.setattr(room_notices, "INTERVAL_S", 0.02)
     monkeypatch.setattr(room_notices, "DELIVERY_BUDGET_S", 0.0)
-    failures = [refuse(403, "M_FORBIDDEN"), refuse(502, "")]
-
-    def fail():
-        if len(failures) == 1:
-            chat.server.responses.clear()
-        return failures.pop()
-
-    chat.server.responses["/send/"] = fail
-    await report(chat, "disk")
+    failures = cycle([(502, ""), (403, "M_FORBIDDEN")])
+    chat.server.responses["/send/"] = lambda: refuse(*next(failures))
+    await chat.ledger.execute(operator_room.SQL["add_message"], "alert-1", "Fault: disk")
+    await chat.ledger.execute("UPDATE bridge_room_notices SET created_at = now() - interval '3 m'")
     await start(chat, DIRECT)
+    for _ in range(2):  # each check stores the room before it decides on a heartbeat
+        await chat.wait_for_row("DELETE FROM bridge_operator_rooms RETURNING true")
+    await chat.wait_for(lambda: chat.server.count_requests("/send/") >= 2, "both failures")
+    assert chat.server.count_requests("/heartbeat") == 0
+    chat.server.responses.clear()
     await chat.wait_for_post("Fault: disk", DIRECT)
-    assert not failures
 
 
 async def test_there_is_no_heartbeat_while_the_operator_has_not_joined(chat):
@@ -74,16 +76,6 @@ async def test_there_is_no_heartbeat_while_the_operator_has_not_joined(chat):
     await start(chat, BOB)
     await chat.wait_for_post("Fault: disk", "!alerts:example.org")
     await chat.wait_for(lambda: chat.server.count_requests("m.room.name"), "the next check")
-    assert chat.server.count_requests("/heartbeat") == 0
-
-
-async def test_there_is_no_heartbeat_while_an_old_alert_is_undelivered(chat):
-    await chat.ledger.execute(operator_room.SQL["add_message"], "alert-1", "Fault: disk")
-    await chat.ledger.execute("UPDATE bridge_room_notices SET created_at = now() - interval '3 m'")
-    chat.server.responses["/send/"] = lambda: refuse(502, "")
-    await start(chat, DIRECT)
-    for _ in range(2):  # each check stores the room before it decides on a heartbeat
-        await chat.wait_for_row("DELETE FROM bridge_operator_rooms RETURNING true")
     assert chat.server.count_requests("/heartbeat") == 0
 
 

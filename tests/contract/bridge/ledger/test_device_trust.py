@@ -82,7 +82,7 @@ async def test_the_homeserver_sees_no_reply_or_file_and_a_replay_starts_nothing(
     assert attachments.decrypt(uploaded, read["file-0"]["file"]) == b"data" != uploaded
 
 
-async def test_a_member_reads_only_the_replies_of_their_stay(chat):
+async def test_a_member_reads_only_the_replies_of_their_stay_even_after_a_room_upgrade(chat):
     alice, bob, carol = (Phone(chat, user) for user in (ALICE, BOB, CAROL))
     chat.server.set_member(ROOM, CAROL, "invite")
     await start(chat)
@@ -92,6 +92,17 @@ async def test_a_member_reads_only_the_replies_of_their_stay(chat):
     chat.server.set_member(ROOM, BOB, "ban")
     await alice.ask("@scout reply third")
     assert (list(bob.read()), list(carol.read())) == (["first", "second"], ["second", "third"])
+
+    new = "!upgraded:example.org"  # an asker who has yet to enter it reads only their reply there
+    chat.server.create_room(new, ALICE, SCOUT, predecessor={"room_id": ROOM})
+    chat.server.set_state(new, "m.room.encryption", algorithm=protocol.MEGOLM)
+    await chat.deliver(chat.server.set_state(ROOM, "m.room.tombstone", replacement_room=new))
+    await carol.ask("@scout reply moved")
+    await bob.ask("@scout reply left")
+    chat.server.set_member(new, CAROL, "ban")
+    await carol.ask("@scout reply banned")
+    assert list(alice.read(new)) == ["moved", "left", "banned"]
+    assert (list(bob.read(new)), list(carol.read(new))) == ([], ["moved"])
 
 
 async def test_the_room_key_rotates_as_often_as_the_room_asks(chat):
@@ -222,18 +233,3 @@ async def test_a_reply_waits_a_limited_time_and_only_for_an_asker_who_signed_out
         overdue,
     )
     assert await chat.outcome(overdue) == "reply_unreadable"
-
-
-async def test_after_a_room_upgrade_an_asker_outside_the_new_room_reads_only_their_reply(chat):
-    alice, bob, new = Phone(chat, ALICE), Phone(chat, BOB), "!new:example.org"
-    chat.server.create_room(new, ALICE, SCOUT, predecessor={"room_id": ROOM})
-    chat.server.set_state(new, "m.room.encryption", algorithm=protocol.MEGOLM)
-    chat.server.set_state(ROOM, "m.room.tombstone", replacement_room=new)
-    await start(chat)
-    await bob.ask("@scout reply moved")
-    chat.server.set_member(ROOM, BOB, "leave")
-    await bob.ask("@scout reply left")
-    chat.server.set_member(ROOM, BOB)
-    chat.server.set_member(new, BOB, "ban")
-    await bob.ask("@scout reply banned")
-    assert (list(bob.read(new)), list(alice.read(new))) == (["moved"], ["moved", "left", "banned"])
