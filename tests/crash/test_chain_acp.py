@@ -11,6 +11,7 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge.matrix.messages import NOTICES
+from corral.core.wire.decisions import CLOSED
 from corral.gateway import crashpoints
 from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE, ghost_of
@@ -162,11 +163,13 @@ async def test_only_the_asker_can_approve(chain, room):
 
 async def test_the_person_is_told_if_the_agent_died_before_the_answer(chain, room):
     await room.ask("run orphan")
-    question = await room.question("orphan")
+    await room.question("orphan")
     await chain.kill(RUNNER)
     await chain.start(RUNNER)
-    await room.answer(question, "yes")
-    assert (await room.final("not applied"))["body"].startswith("This answer was not applied")
+    notice = await room.final("question was closed")
+    assert notice["body"] == CLOSED.format(reason="the agent was restarted")
+    await room.person.say(room.id, "continue", reply_to=(await room.sees("was closed"))["event_id"])
+    await room.final("echo:")
     assert chain.runs("orphan") == 0
 
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.core.sqlite import load_sql
+from corral.core.wire.decisions import CLOSED, EXPIRED
 from corral.gateway import store
 from corral.gateway.domain import Limits, State
 
@@ -26,7 +27,7 @@ _CLEAR: Final = ("delete_attachments", "clear_messages", "clear_task")
 _DELETE: Final = ("forget_late", "delete_attachments", "forget_messages", "forget_task")
 UNANSWERED: Final = "The agent did not reply in time. A later reply will not be shown."
 UNASKED: Final = "The question was not answered in time."
-DENIED: Final = "No answer in time, so the request was denied."
+DENIED: Final = CLOSED.format(reason=EXPIRED)
 
 
 @dataclass(frozen=True, slots=True)

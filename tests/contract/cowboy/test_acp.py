@@ -329,7 +329,7 @@ async def test_an_answer_to_a_dead_agent_gets_a_notice(chat, state):
     question = await chat.say("run orphan")
     os.kill(newest_agent(state), signal.SIGKILL)
     await chat.house.until(lambda: not alive(newest_agent(state)), "the agent to die")
-    assert b"was not applied" in (await chat.answer(question, "yes")).content
+    assert (await chat.answer(question, "yes")).outcome == "approval_expired"
     assert "orphan" not in lines(state / "ran")
 
 

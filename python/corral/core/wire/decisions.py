@@ -14,6 +14,12 @@ ALWAYS: Final = "always"
 APPROVAL_KEY: Final = "urn:corral:a2a:approval:1"  # in a question's A2A metadata: `{"id": …}`
 FORM_SUFFIX: Final = ".form"  # ends the id of a question that takes free text and runs no tool
 COURTESIES: Final = frozenset({"please", "pls", "thanks"})
+# The notice for a question that has ended without an answer.
+CLOSED: Final = (
+    "The question was closed because {reason}. It was not approved. "
+    'Reply "continue" to let the agent go on.'
+)
+EXPIRED: Final = "it was not answered in time"
 
 _EMOJI_MODIFIERS: Final = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
 # Also full-width punctuation, and the empty gap beside an emoji.

@@ -39,6 +39,7 @@ TRANSIENT_REFUSALS = (
     AGENT_BUSY, CHANNEL_BUSY,
 )  # fmt: skip
 REFUSAL_RETRY_MS = 1_000
+BEHIND_QUESTION = b"Waiting until the agent's open question in this conversation has ended."
 
 
 class TurnMachine:
@@ -189,6 +190,8 @@ class TurnMachine:
                 if reason.startswith("system_refused"):
                     self.turns.refusals[turn.row] = reason
                 if reason == CHANNEL_BUSY:
+                    if turn.row not in self.turns.behind_question:
+                        self.on_progress(turn_id, attempt, b"", BEHIND_QUESTION)
                     self.turns.behind_question.add(turn.row)
                 else:
                     self.turns.behind_question.discard(turn.row)
@@ -254,7 +257,9 @@ class TurnMachine:
 
     def on_withdrawn(self, turn: Turn | None, approval: bytes) -> None:
         """Report that the agent no longer asks the question that was a finished turn's reply."""
-        if turn is not None and turn.state is State.DONE and self.config.progress:
+        if turn is None or turn.outcome is not Outcome.INPUT_REQUIRED:
+            return
+        if turn.state is State.DONE and self.config.progress:
             self.batch.progress[turn] = (b"", b"", approval)
 
     def on_run_state(

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from corral.core import logs
+from corral.core.wire.decisions import CLOSED
 from corral.cowboy import attachments, late
 from corral.cowboy.domain import (
     COST_FIELD,
@@ -75,6 +76,8 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
     content: bytes | str
     if turn.slot is Slot.REPLY:
         content = turn.body or b""
+    elif turn.outcome is Outcome.APPROVAL_EXPIRED and turn.detail:
+        content = CLOSED.format(reason=turn.detail)
     else:
         content = NOTICES[turn.outcome] if turn.outcome else ""
         if turn.detail:

@@ -58,7 +58,7 @@ class Channel:
 
     def clear_session(self) -> None:
         """Durably forget the session, and then its records."""
-        for suffix in (".session", ".choices", ".usage", ".files"):
+        for suffix in (".session", ".choices", ".usage", ".files", ".unanswered"):
             self._session_file.with_suffix(suffix).unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):
             _flush(self._session_file.parent)

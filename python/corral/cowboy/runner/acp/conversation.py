@@ -25,6 +25,7 @@ from corral.cowboy.runner.acp import (
     mcp,
     memory,
     session,
+    unanswered,
 )
 from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.approvals import as_object
@@ -392,6 +393,8 @@ class Conversation:
         blocks = prompt_blocks(
             request, self._prompt_capabilities, self._attachments, self._plan.voice
         )
+        if not is_slash_command(request.prompt) and (note := unanswered.take_note(self._channel)):
+            blocks.insert(0, {"type": "text", "text": note})
         if not (self._instructed or is_slash_command(request.prompt)):
             blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
             self._instructed = True

@@ -6,9 +6,12 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.core.clock import mono_s
-from corral.cowboy.runner.acp import approvals, questions
-from corral.cowboy.runner.acp.conversation import Conversation
+from corral.core.wire.decisions import EXPIRED
+from corral.cowboy.runner.acp import approvals, questions, session
+from corral.cowboy.runner.acp.conversation import Conversation, Question
+from corral.cowboy.runner.acp.schedule_tool import split_context
 from corral.cowboy.runner.acp.start_queue import StartQueue
+from corral.cowboy.runner.acp.unanswered import EVICTED, EXITED, RESTARTED, Record, Unanswered
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
 from corral.cowboy.runner.acp.workspaces.projects import Projects, parse_order
@@ -41,6 +44,7 @@ class Pool:
         self.plan = plan
         self.limits = launcher.limits
         self.spool = Spool(agent, source, channels)
+        self.unanswered = Unanswered(channels, channels / f"questions-{agent}" / source, self.spool)
         self.agent, self._channels, self._launcher = agent, channels, launcher
         self._open: dict[str, Conversation] = {}  # by session
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
@@ -68,7 +72,8 @@ class Pool:
         conversation = self._open.get(request.session)
         if conversation is None:
             busy = len(self._open) - len(self._list_stoppable())
-            return AGENT_BUSY if busy >= self.plan.processes_max else None
+            has_room = busy < self.plan.processes_max or self._list_evictable()
+            return None if has_room else AGENT_BUSY
         if conversation not in self._unclaimed:
             return CHANNEL_BUSY
         if conversation.question is None or request.approval is not None:
@@ -87,8 +92,13 @@ class Pool:
         if warm := self._open.get(request.session):
             if warm.question is not None or not self._needs_new_process(warm, channel, request):
                 self._unclaimed.pop(warm).cancel()
+                if warm.question is not None:  # from here on, it may have been approved
+                    self.unanswered.remove(warm.question.approval_id)
                 return warm
             self.retire(warm)
+        if _needs_agent(request):
+            for oldest in self._list_evictable():
+                self.end_question(oldest, EVICTED)
         self._make_room()
         location = self._projects.locate(channel, request)
         workplace = Workplace(self.plan, channel, location, self._projects, self._activity)
@@ -121,6 +131,7 @@ class Pool:
         question, conversation.question = conversation.question, None
         if question is not None:
             _log.info("approval_closed", approval=question.id)
+            self.unanswered.remove(question.approval_id)
         uncollected = isinstance(conversation.result, str) and not (question and question.late)
         if uncollected and conversation.late.enabled:
             conversation.post_reply_late()
@@ -131,6 +142,12 @@ class Pool:
         task = report_errors(asyncio.create_task(cancel_and_release()))
         self._cancelling.add(task)
         task.add_done_callback(self._cancelling.discard)
+
+    def end_question(self, conversation: Conversation, reason: str) -> None:
+        """Retire a conversation. If a question waits, its asker and the model get the reason."""
+        if conversation.question is not None:
+            self.unanswered.close(conversation.question.approval_id, reason)
+        self.retire(conversation)
 
     def retire(self, conversation: Conversation, stopped_because: str = "") -> None:
         """Close a conversation, denying its open question. The session id stays on disk."""
@@ -150,6 +167,7 @@ class Pool:
 
     def withdraw(self, turn: str) -> None:
         """Deny the open question that was this turn's reply, if there is one."""
+        self.unanswered.cancel(turn)
         for conversation in self._open.values():
             question = conversation.question
             if question is not None and turn in (question.id, question.turn):
@@ -164,7 +182,7 @@ class Pool:
 
     async def close(self) -> None:
         for conversation in list(self._open.values()):
-            self.retire(conversation)
+            self.end_question(conversation, RESTARTED)
         await self.wait_for_closing()
 
     def _is_stale_answer(self, request: PrepareRequest) -> bool:
@@ -198,6 +216,12 @@ class Pool:
     def _list_stoppable(self) -> list[Conversation]:
         return [conversation for conversation in self._unclaimed if conversation.question is None]
 
+    def _list_evictable(self) -> list[Conversation]:
+        """If waiting questions fill `processes_max`, return the oldest, enough to free a place."""
+        deadlines = {one: one.question.expires_at_s for one in self._unclaimed if one.question}
+        newest_first = sorted(deadlines, key=deadlines.__getitem__, reverse=True)
+        return newest_first[self.plan.processes_max - 1 :]
+
     def _make_room(self) -> None:
         """Stop idle agents first, then those with background work beyond `background_max`."""
         while stoppable := self._list_stoppable():
@@ -217,16 +241,26 @@ class Pool:
             timer.cancel()
         late, plan, now_s = conversation.late, self.plan, mono_s()
         if question := conversation.question:
-            delay_s = question.expires_at_s - now_s
+            self._record_question(conversation, question)
+            delay_s, expire = question.expires_at_s - now_s, self._expire_question
         elif late.working:
             delay_s = min(late.turn_ended_s + plan.background_timeout_s - now_s, BACKGROUND_SCAN_S)
+            expire = self._check_background
         else:
-            delay_s = plan.idle_timeout_s
-        expire = (
-            self.cancel if question else self._check_background if late.working else self._expire
-        )
+            delay_s, expire = plan.idle_timeout_s, self._expire
         timer = asyncio.get_running_loop().call_later(delay_s, expire, conversation)
         self._unclaimed[conversation] = timer
+
+    def _record_question(self, conversation: Conversation, question: Question) -> None:
+        key = next(key for key, other in self._open.items() if other is conversation)
+        self.unanswered.add(
+            Record(question.approval_id, question.turn, key, question.expires_at_ms)
+        )
+
+    def _expire_question(self, conversation: Conversation) -> None:
+        if conversation.question is not None:
+            self.unanswered.close(conversation.question.approval_id, EXPIRED)
+        self.cancel(conversation)
 
     def _ask_late(self, conversation: Conversation) -> None:
         late = conversation.late
@@ -239,7 +273,9 @@ class Pool:
                 self.plan, conversation, request, turn, self.spool.send, late=True
             )
             result = questions.show_question(self.plan, question)
-            if not result.approval:
+            if result.approval:
+                self._record_question(conversation, question)
+            else:
                 conversation.question = None
                 request.allowed.set_result(False)
             late.post(turn, result)
@@ -268,4 +304,12 @@ class Pool:
     def _on_exit(self, conversation: Conversation) -> None:
         conversation.changed.set()
         if conversation in self._unclaimed:
-            self.retire(conversation)
+            self.end_question(conversation, EXITED)
+
+
+def _needs_agent(request: PrepareRequest) -> bool:
+    """The runner itself answers `!usage`, and a bare `/clear` or `!project`."""
+    text = parse_order(request.prompt).text
+    if not text:
+        return bool(split_context(request)[0].attachments)
+    return session.parse_command(text)[0] != session.USAGE

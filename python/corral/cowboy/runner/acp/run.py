@@ -84,7 +84,9 @@ class AcpRun(BaseRun):
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
         if self._conversation is None:
-            self._finish(notice(RunOutcome.APPROVAL_EXPIRED))
+            approval = (self._request.approval or b"").decode(errors="replace")
+            reason = self._pool.unanswered.collect(approval)
+            self._finish(notice(RunOutcome.APPROVAL_EXPIRED, reason))
         else:
             self._task = report_errors(asyncio.create_task(self._run(self._conversation)))
 

@@ -8,7 +8,7 @@ Each line of a prompt is one step:
     sh COMMAND       reply with the command's output
     at-exit COMMAND  run the command when the agent stops
     enter MODE       change the mode unasked
-    show KEY         reply with `mode`, `cwd`, `sessionId` or `mcpServers`
+    show KEY         reply with `mode`, `cwd`, `sessionId`, `prompt` or `mcpServers`
     error TEXT       end the prompt with an error
     end              end the prompt, so that the next steps are late output
     pause            wait until the test resumes the agent, as after `end`
@@ -106,6 +106,7 @@ def handle(request):
             session["mode"] = params["modeId"]
             send(id=request["id"], result={})
         case "session/prompt":
+            session["prompt"] = params["prompt"]
             steps = [block["text"] for block in params["prompt"] if "text" in block][-1].split("\n")
             for step in steps:
                 run_step(step, request["id"])

@@ -8,7 +8,7 @@ import pytest
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment
 from corral.cowboy.runner.acp.approvals import Permission, list_options
-from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, Kill
+from corral.cowboy.runner.protocol import CHANNEL_BUSY, Kill
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.world import WAIT_S, shell
 
@@ -50,7 +50,6 @@ async def test_other_messages_wait_for_an_open_question(runner):
     await runner.run(ASK)
     assert (await runner.prepare("yes", sender=b"bob")).reason == CHANNEL_BUSY
     assert (await runner.prepare("something else")).reason == CHANNEL_BUSY
-    assert (await runner.prepare("hello", session="other")).reason == AGENT_BUSY
 
 
 @pytest.mark.parametrize("end", ["timeout", "cancel", "restart"])
