@@ -13,6 +13,8 @@ A tool runs only on an answer that points at its question, and only the asker an
 - It mentions the agent, or nobody else has written there since the question.
 - It is an explicit yes, a no or a choice. Free text counts unless the question asks for a tool.
 - After a request's first question, a yes or choice comes at least `GAP_MIN_S` after the question.
+- A yes or choice comes within `GAP_MAX_S`, and before the agent posts anything but the request's
+  own hints and progress.
 
 A yes that does not count gets a hint. It never becomes a prompt, which an agent could take as
 approval. The ledger and the worker also refuse an answer that was written before its question.
@@ -26,14 +28,17 @@ from typing import Final
 
 from corral.bridge import ids, keywords
 from corral.bridge.incoming import Mention
-from corral.core.wire.decisions import split_words
+from corral.core.wire.decisions import ALWAYS, NO, YES, split_answer, split_words
 
 GAP_MIN_S: Final = 2.0  # a second "yes" for one question must not approve the next
+GAP_MAX_S: Final = 600.0
 CHOICES_MAX: Final = 256
 CHOICE_MAX_CHARS: Final = 600
 
 _FENCED: Final = re.compile(r"^ {0,3}(`{3,}|~{3,}).*?(?:^ {0,3}\1|\Z)", re.MULTILINE | re.DOTALL)
-_LIST_ITEM: Final = re.compile(r"^ {0,3}(?:\d{1,4}[.)]|[-*+]) +(.+)", re.MULTILINE)
+_LIST_ITEM: Final = re.compile(r"^ {0,3}(?:(\d{1,4})[.)]|[-*+]) +(.+)", re.MULTILINE)
+_APPROVING_WORDS: Final = YES | {ALWAYS}
+_APPROVING_MARK: Final = "+"
 
 
 class Wording(Enum):
@@ -65,6 +70,7 @@ class Question:
     is_approval: bool = False
     needs_reply: bool = False
     choices: Collection[str] = ()  # from `digest_choices`
+    overtaken: bool = False  # its agent has posted something else since
 
     @property
     def code(self) -> str:
@@ -130,12 +136,41 @@ def _judge_implied(
         return Answered(question, message.text)
     if open_count > 1 or (wording is Wording.QUALIFIED and question.is_approval):
         return Unclear()
-    if question.event_id and question.age_s is not None and message.age_s is not None:
-        gap_s = question.age_s - message.age_s
-        # One that was written before the question is refused as stale.
-        if gap_s >= 0 and is_too_soon(wording, question.number, gap_s):
-            return Unclear()
+    if wording in (Wording.YES, Wording.QUALIFIED) and _is_mistimed(message, question):
+        return Unclear()
     return Answered(question, message.text)
+
+
+def _is_mistimed(message: Mention, question: Question) -> bool:
+    """Whether a yes without a reply comes too late, or too soon, to be meant for the question."""
+    if question.age_s is None:
+        return False
+    gap_s = question.age_s - (message.age_s or 0.0)
+    if question.overtaken or gap_s > GAP_MAX_S:
+        return True
+    if question.event_id is None or message.age_s is None:
+        return False
+    # One that was written before the question is refused as stale.
+    return gap_s >= 0 and is_too_soon(Wording.YES, question.number, gap_s)
+
+
+def judge_consent(answer: Answered) -> bool | None:
+    """Return whether an answer lets the work go on, or None if the agent will ask again.
+
+    An option counts as a no unless it is known to approve.
+    """
+    choices = answer.question.choices
+    words, _ = split_answer(answer.text[:CHOICE_MAX_CHARS])
+    if not answer.question.is_approval:
+        return True
+    if not words:
+        return None
+    if words[0] in NO:
+        return False
+    is_marked = any(_APPROVING_MARK + digest in choices for digest in _digest_name(answer.text))
+    if is_marked or set(words) <= _APPROVING_WORDS:
+        return True
+    return False if keywords.is_number(words[0]) or names_choice(answer.text, choices) else None
 
 
 def is_too_soon(wording: Wording, number: int, gap_s: float) -> bool:
@@ -159,11 +194,21 @@ def classify(text: str, choices: Collection[str]) -> Wording:
 
 
 def digest_choices(question: str) -> list[str]:
-    """Return digests of the options that a question lists, so that the ledger keeps no text."""
+    """Return digests of the options that a question lists, so that the ledger keeps no text.
+
+    An option that approves also has marked digests of its name and number. The runner lists such
+    an option first.
+    """
     names = []
-    for label in _LIST_ITEM.findall(_FENCED.sub("", question))[-CHOICES_MAX:]:
+    approves: dict[str, bool] = {}
+    for number, label in _LIST_ITEM.findall(_FENCED.sub("", question))[-CHOICES_MAX:]:
         names += [label, label.partition(":")[0]]
-    return sorted({digest for name in names for digest in _digest_name(name)[:1]})
+        is_yes = number == "1" or not _APPROVING_WORDS.isdisjoint(split_words(label)[:1])
+        approves |= {number: is_yes, label: is_yes}
+    digests = {digest for name in names for digest in _digest_name(name)[:1]}
+    for name in filter(approves.get, approves):
+        digests.update(_APPROVING_MARK + digest for digest in _digest_name(name)[:1])
+    return sorted(digests)
 
 
 def names_choice(text: str, choices: Collection[str]) -> bool:

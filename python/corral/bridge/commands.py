@@ -42,6 +42,11 @@ _TEXTS: Final[Mapping[str, str]] = {
     NoticeKind.REACTION_UNENCRYPTED: (
         "Reactions are not encrypted, so they cannot answer in this room. Reply with yes or no."
     ),
+    NoticeKind.ASIDE: (
+        "This was not taken as an answer, and {name} cannot read it while its question is open. "
+        "Reply to the question with yes, and this message follows when the work is done. To ask "
+        'or change something first, reply to the question with "no, " and your words.'
+    ),
     NoticeKind.AUTH_FAILED: (
         "{name} rejects the bridge's credentials, so your request has to wait. Please tell the "
         "operator. `!cancel` drops the request."

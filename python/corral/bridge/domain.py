@@ -176,6 +176,7 @@ class Reason(StrEnum):
     UNDECRYPTABLE = "undecryptable"
     NOT_THE_ASKER = "not_the_asker"
     ANSWER_UNCLEAR = "answer_unclear"
+    NOT_APPROVED = "not_approved"
     ASKER_GONE = "asker_gone"
     MERGED = "merged"
     KEY_WITHHELD = "key_withheld"
@@ -216,7 +217,7 @@ TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.D
 # Outcomes after which the asker may send `!retry`.
 RETRYABLE: Final = (
     Reason.TASK_INTERRUPTED, Reason.TASK_LOST, Reason.TASK_TIMEOUT, Reason.TASK_UNREACHABLE,
-    Reason.CALL_UNCERTAIN,
+    Reason.CALL_UNCERTAIN, Reason.NOT_APPROVED,
 )  # fmt: skip
 RATE_LIMITS: Final = (Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED)
 BUDGET_REASON_OF: Final[Mapping[Scope, Reason]] = {

@@ -186,6 +186,7 @@ class NoticeKind(StrEnum):
     EDIT_TOO_LATE = "edit_too_late"
     COMMAND_EDITED = "command_edited"
     REACTION_UNENCRYPTED = "reaction_unencrypted"
+    ASIDE = "aside"  # a message waits for its sender's approval
     SCHEDULE = "schedule"  # its text is stored with it
     HELD = "held"  # likewise
     ALERT = "alert"  # likewise; it never expires
@@ -256,6 +257,7 @@ class Committed:
     ignored: int = 0
     epoch: int = 0
     answers: tuple[Mention, ...] = field(default=(), compare=False)  # to agents' questions
+    asides: int = 0  # accepted messages that get a hint
 
 
 @dataclass(frozen=True, slots=True)

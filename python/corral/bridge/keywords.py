@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from corral.core.wire.decisions import ALWAYS, NO, YES, split_words
+from corral.core.wire.decisions import ALWAYS, ASSENTS, NO, YES, split_answer, split_words
 
 CANCEL_PATTERN: Final = r"!(?:cancel|stop)(?![\w-])"
 
@@ -101,6 +101,8 @@ def names_option(text: str, quote: str) -> bool:
 
 def is_acknowledgement(text: str) -> bool:
     """Whether a decision could as well follow a finished answer: "ok", or "yes, go on"."""
+    if split_answer(text[:_LENGTH_MAX])[1] in ASSENTS:
+        return True
     return _consists_of(text, _ACKNOWLEDGEMENTS) or not _consists_of(text, _DECISIONS)
 
 
@@ -116,5 +118,5 @@ def _consists_of(
 ) -> bool:
     if len(text) > _LENGTH_MAX:
         return False
-    words = set(split_words(text)).difference(_FILLERS, ignored)
+    words = set(split_answer(text)[0]).difference(_FILLERS, ignored)
     return bool(words) and words <= vocabulary

@@ -41,7 +41,7 @@ def build_card(
     ]
     about = "ListTasks can wait for tasks that the agent has started in the client's contexts."
     extensions.append(_build_extension(a2a.LATE_OUTPUT_URI, about, {}))
-    about = "A message's metadata can describe its chat: `place`, `group` and `admin`."
+    about = "A message's metadata can describe its chat: `place`, `group`, `admin`, `unprompted`."
     shared = {a2a.SHARED_FILES_PARAMETER: profile.shared_files}
     extensions.append(_build_extension(a2a.CHAT_URI, about, shared))
     if (limit := profile.turn_timeout_s) is not None:

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from corral.bridge import approvals, ids
@@ -66,6 +66,20 @@ def message(text, sender=ANN, **fields):
         ("no", {}, [SECOND], "j"),
         ("yes", {}, [replace(SECOND, age_s=2.0)], "j"),
         ("yes", {}, [replace(TOOL, age_s=0.1)], "j"),
+        *(
+            row
+            for old in (replace(TOOL, age_s=601.0), replace(TOOL, overtaken=True))
+            for row in (
+                ("yes", {}, [old], HINT),
+                ("staging", {}, [old], HINT),
+                ("no", {}, [old], "j"),
+                ("yes", {"reply_to": "$q"}, [old], "j"),
+                (f"{TOOL.code} yes every time", {}, [old], "j"),
+            )
+        ),
+        ("yes", {"age_s": 101.0}, [replace(TOOL, age_s=700.0)], "j"),
+        ("Yes, run it", {}, [TOOL], "j"),
+        ("yes, do it tomorrow", {}, [TOOL], HINT),
         ("yes", {}, [SCHEDULED], HINT),
         ("blue", {}, [replace(FREE, needs_reply=True)], None),
         (f"{TOOL.code} yes", {}, [SCHEDULED, OTHER], "j"),
@@ -83,11 +97,29 @@ def test_the_agent_gets_an_answer_without_its_code():
     assert approvals.judge_message(message(f"{TOOL.code}: no, ls"), [SCHEDULED]).text == "no, ls"
 
 
+def test_only_an_answer_that_is_known_to_approve_is_consent():
+    listed = "2. Yes, a plan's step\n\n1. Run it\n2. Keep planning\n3. Always Allow"
+    question = replace(TOOL, choices=approvals.digest_choices(listed))
+    for consent, texts in (
+        (True, ("ok", "yes, do it", "yes every time", "always", "1", "run it", "3.")),
+        (False, ("no", "cancel that, use ls", "2", "keep planning")),
+        (None, ("yes, but not in /etc", "why?", "")),
+    ):
+        assert {approvals.judge_consent(Answered(question, text)) for text in texts} == {consent}
+
+
 # What the runner takes as approval, and which of these words are explicit.
 APPROVING = {"yes": True, "Yep!": True, "always": True, "1": True, "ok": False, "👍": False}
+APPROVING |= {
+    "yes, do it": True,
+    "yes every time": True,
+    "ok, run it": False,
+    "ok every time": False,
+}
 PEOPLE, NAMES = st.sampled_from([ANN, BOB]), st.sampled_from("abc")
 ASK = st.tuples(st.just("ask"), NAMES, PEOPLE, st.sampled_from(Origin))
-WAIT = st.tuples(st.just("wait"), st.sampled_from([0.5, 3.0]))
+WAIT = st.tuples(st.just("wait"), st.sampled_from([0.5, 3.0, 599.0, 602.0]))
+POST = st.just(("post",))
 NEW = st.tuples(st.just("new"), PEOPLE)
 WRITE = st.fixed_dictionaries(
     {
@@ -116,6 +148,7 @@ def ask(jobs, name, asker, origin):
     job.input_generation, job.asked_s, job.answered = job.input_generation + 1, 0.0, False
     job.question_event = f"$q{name}{job.input_generation}"
     job.ours += (job.question_event,)
+    job.overtaken = False
 
 
 def plan(jobs, item):
@@ -167,12 +200,31 @@ def assert_points_at(job, said, own):
     assert [one.job_id for one in own] == [job.job_id]
     assert job.origin not in ("schedule", "webhook")
     assert not said.needs_mention
+    assert not job.overtaken
+    assert job.asked_s - said.age_s <= 600
     assert said.thread_root in (None, job.event_id)
     assert job.input_generation == 1 or job.asked_s - said.age_s >= 2
 
 
+def assert_prompt_waits(planned, said, own):
+    """A prompt that was written during an approval gets a hint, and is tied to that approval."""
+    owed = [job for job in own if not job.answered and said.age_s <= job.asked_s]
+    for new in planned.jobs:
+        if new.reason is None and owed:
+            assert planned.asides[new.job_id].asker == said.sender
+            assert [notice.kind for notice in planned.notices] == [NoticeKind.ASIDE]
+    assert own or not planned.asides
+
+
+def after_question(*steps, text):
+    return [("ask", "a", ANN, "message"), *steps, {"sender": ANN, "text": text, "age_s": 0.0}]
+
+
+@example(after_question(("wait", 602.0), text="yes every time"))
+@example(after_question(("post",), text="yes, do it"))
+@example(after_question(text="deploy it"))
 @settings(max_examples=300)
-@given(st.lists(st.one_of(ASK, WAIT, NEW, WRITE, WRITE), min_size=4, max_size=25))
+@given(st.lists(st.one_of(ASK, WAIT, POST, NEW, WRITE, WRITE), min_size=4, max_size=25))
 def test_no_interleaving_of_people_questions_and_messages_approves_wrongly(steps):
     jobs = {}
     for step in steps:
@@ -182,6 +234,9 @@ def test_no_interleaving_of_people_questions_and_messages_approves_wrongly(steps
             case ("wait", seconds):
                 for job in jobs.values():
                     job.asked_s += seconds
+            case ("post",):
+                for job in jobs.values():
+                    job.overtaken = True
             case ("new", sender):
                 command = RoomNotice.in_reply(NoticeKind.NEW, message("!new", sender))
                 plan(jobs, command)
@@ -199,6 +254,7 @@ def test_no_interleaving_of_people_questions_and_messages_approves_wrongly(steps
                         assert_points_at(job, said, own)
                 if own and (said.text in APPROVING or said.text == "ok, thanks"):
                     assert len(planned.controls) + planned.denied == 1  # and so no prompt
+                assert_prompt_waits(planned, said, own)
 
 
 def test_a_code_has_four_digits_and_changes_with_the_question():

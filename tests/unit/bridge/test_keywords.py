@@ -11,6 +11,7 @@ from corral.cowboy.runner.acp.choices import Choice
 
 KINDS = ("allow_once", "allow_always", "reject_once")
 PHRASES = ("Always", "always allow", "Yes, always!", "ok, thank you", "yes。", "👍🏽👍🏽", "yes👍")
+PHRASES += ("yes go ahead", "Yes, do it", "ok, run it please")
 
 
 @pytest.mark.parametrize("text", [*sorted(decisions.YES | decisions.NO), *PHRASES])

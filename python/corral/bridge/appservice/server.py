@@ -247,7 +247,8 @@ class Intake:
         for answer in committed.answers:
             self._policy.refund(answer, self._options.clock())
             self._loops.refund(answer)
-        if any(isinstance(item, RoomNotice | Cancel | Edit) for item in incoming.classified):
+        has_notice = (isinstance(item, RoomNotice | Cancel | Edit) for item in incoming.classified)
+        if committed.asides or any(has_notice):
             self._noticed()
         meanings = Counter(
             item.reason if isinstance(item, Ignored | Refusal) else type(item).__name__.lower()

@@ -56,7 +56,7 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     if not is_new and _names_option(facts, recipient, text):
         return Answer(text)
     target = _choose_request(facts, recipient)
-    if target and _is_stop(facts, text, target):
+    if target and _is_stop(facts, recipient, text, target):
         return Stop(target)
     is_addressed = recipient.via is not Via.QUESTION
     if (
@@ -78,7 +78,7 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
 
 def _names_option(facts: Facts, recipient: Recipient, text: str) -> bool:
     """An option that is called "Stop" is chosen like any other."""
-    if recipient.via is Via.STOP_WORD or keywords.is_cancel_command(text):
+    if keywords.is_cancel_command(text):
         return False
     asking = [link for link in facts.open_requests if link.asking and link.ghost == recipient.ghost]
     return any(approvals.names_choice(text, link.choices) for link in asking)
@@ -95,8 +95,10 @@ def _choose_request(facts: Facts, recipient: Recipient) -> Link | None:
     return max(facts.open_requests, key=rank, default=None)
 
 
-def _is_stop(facts: Facts, text: str, target: Link) -> bool:
+def _is_stop(facts: Facts, recipient: Recipient, text: str, target: Link) -> bool:
     if keywords.is_cancel_command(text):
         return True
+    if recipient.via is Via.QUESTION and facts.is_contested:
+        return False
     has_file = quotes.extract_attachments(facts.message.content)
     return keywords.is_stop(text, asking=target.asking) and not has_file

@@ -46,8 +46,6 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     intent = intents.interpret_message(facts, recipient)
     if isinstance(intent, Stop) and refusal is not Reason.MESSAGE_TOO_OLD:
         return [_make_cancel(facts, recipient, intent)]  # stopping one's own work needs no access
-    if recipient.via is Via.STOP_WORD:
-        return []
     if refusal or isinstance(intent, Stop):
         return [_refuse(batch, facts.message.to(recipient.ghost, facts.text), refusal)]
     if isinstance(intent, Command) and intent.command is commands.RETRY:

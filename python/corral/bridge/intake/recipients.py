@@ -10,7 +10,7 @@ The first row that applies wins:
 | is in a room of one person and one ghost | that agent |
 | is in a bridged room, where an agent waits for its sender's answer | that agent |
 | is a command | the room's agents |
-| is a stop word, or a file after a waiting request | the agent of its sender's open request |
+| is a file after its sender's waiting request | that request's agent |
 
 docs/how-to/talk-to-an-agent.md describes the same rules for users.
 """
@@ -36,7 +36,6 @@ class Via(Enum):
     DIRECT_CHAT = auto()
     QUESTION = auto()
     COMMAND = auto()
-    STOP_WORD = auto()
     FILE = auto()
 
 
@@ -117,12 +116,10 @@ def _find_command_agents(facts: Facts) -> list[Recipient]:
 
 
 def _find_requested_agent(facts: Facts, rules: RoomRules) -> list[Recipient]:
-    """A stop word, or a file without a mention, belongs to a request that its sender has made."""
+    """A file without a mention belongs to a request that its sender has made."""
     message, requests = facts.message, facts.open_requests
     if message.reply_to or message.thread_root or not requests:
         return []
-    if keywords.is_stop(facts.text):
-        return [Recipient(requests[0].ghost, Via.STOP_WORD)]
     if not rules.merge_messages or not quotes.extract_attachments(message.content):
         return []
     recent = [

@@ -7,6 +7,7 @@ transaction was admitted in between. Plain jobs usually need one statement and n
 
 import asyncio
 import contextlib
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,7 +19,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
-from corral.bridge.ledger import admission_plan, audit, budgets, conversations, snapshot
+from corral.bridge.ledger import admission_plan, answers, audit, budgets, conversations, snapshot
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
 from corral.bridge.ledger.snapshot import LedgerSnapshot
@@ -81,6 +82,7 @@ class LedgerAdmission:
         self._load: _Load | None = None
         self._lock = asyncio.Lock()
         self._connection: asyncpg.Connection[asyncpg.Record] | None = None
+        self._connected_at_s = 0.0
 
     async def admit(self, incoming: Incoming) -> Admitted:
         """See `corral.bridge.incoming.Admission`."""
@@ -114,6 +116,7 @@ class LedgerAdmission:
                 with faults_named():
                     if self._connection is None or self._connection.is_closed():
                         self._connection, self._load = await connect(self._target), None
+                        self._connected_at_s = time.monotonic()
                     yield self._connection
             except BaseException:
                 # The connection's state is unknown, so the next admission opens a new one.
@@ -140,6 +143,7 @@ class LedgerAdmission:
             load.admissions, epoch=None, body_digest=None, events={}, seen=frozenset(),
             processed=frozenset(), total=load.total, jobs=[],
             rooms={room: load.fullest + load.added.get(room, 0) for room in rooms},
+            connected_s=time.monotonic() - self._connected_at_s,
         )  # fmt: skip
         plan = admission_plan.plan(incoming, known, self._limits, by_power=self._by_power)
         if plan.denied or not plan.jobs_alone:
@@ -154,6 +158,7 @@ class LedgerAdmission:
             SQL["read_admission_state"], *snapshot.build_query(incoming)
         )
         known = LedgerSnapshot.of(row)
+        known.connected_s = time.monotonic() - self._connected_at_s
         self._load = _Load(known.admissions, known.total, row["fullest"] or 0)
         repeat = snapshot.compare(incoming, known)
         if isinstance(repeat, Replay):
@@ -169,6 +174,7 @@ class LedgerAdmission:
             return repeat
         if self._budgeted and any(isinstance(item, Mention) for item in incoming.classified):
             known.spending = await budgets.read_spending(connection, self._limits.budgets)
+        await answers.mark_overtaken(connection, incoming, known)
         plan = admission_plan.plan(added or incoming, known, self._limits, by_power=self._by_power)
         if added:
             plan.redacted_in_retry = snapshot.redacted_since(incoming, known)
@@ -240,6 +246,7 @@ class LedgerAdmission:
         if plan.controls:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
         await conversations.write(connection, plan, self._limits.schedules)
+        await answers.write(connection, plan)
         redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
         redacted += await self._write_redactions(connection, plan.redacted_in_retry)
         await budgets.limit_notices(connection, plan.windowed, self._limits.budgets)
@@ -269,6 +276,7 @@ class LedgerAdmission:
             ignored=plan.ignored,
             epoch=epoch,
             answers=tuple(plan.answers),
+            asides=len(plan.asides),
         )
 
     @staticmethod

@@ -6,7 +6,7 @@ from itertools import takewhile
 from typing import Any, Final
 
 from corral.bridge import approvals, ids
-from corral.bridge.approvals import Answered, Unclear
+from corral.bridge.approvals import Answered, Question, Unclear
 from corral.bridge.budgets import accounts_of
 from corral.bridge.context_keys import remove_branch
 from corral.bridge.domain import (
@@ -62,6 +62,7 @@ class NewControl:
     payload: str | None
     message_id: str | None
     attachments: str | None = None
+    approves: bool | None = None
 
 
 @dataclass(slots=True)
@@ -85,12 +86,16 @@ class Plan:
     waiting: set[str] = field(default_factory=set)  # jobs that must still be unclaimed
     windowed: list[Denial] = field(default_factory=list)  # they may get no notice
     redacted_in_retry: list[str] = field(default_factory=list)  # events that the retry shows so
+    asides: dict[str, Question] = field(default_factory=dict)  # by new job; each has a notice
+    delayed: dict[str, float] = field(default_factory=dict)  # ages of new jobs that may be asides
 
     @property
     def jobs_alone(self) -> bool:
         """Whether the plan writes only the transaction and its new jobs."""
         older = self.controls, self.answered, self.canceled, self.redacted, self.redacted_in_retry
-        return not any((*older, self.edits, self.notices, self.detailed, self.windowed))
+        return not any(
+            (*older, self.edits, self.notices, self.detailed, self.windowed, self.delayed)
+        )
 
     def job_columns(self) -> list[list[Any]]:
         """The arrays of the statement `admit`, from the seventh parameter on."""
@@ -203,6 +208,18 @@ class _Planner:
         flagged = mention.mergeable or mention.plain or mention.retry_of
         if mention.attachments or mention.context_key or flagged:
             self._plan.detailed.append(self._plan.jobs[-1])
+        if reason is None and mention.may_answer:
+            self._plan_aside(job_id, mention)
+
+    def _plan_aside(self, job_id: str, message: Mention) -> None:
+        """Tie a new job to the approval that its sender owes in its conversation, if any."""
+        for job in self._asking_jobs(message.room_id):
+            if _is_aside(message, job):
+                self._plan.asides[job_id] = job.question
+                self._plan.notices.append(RoomNotice.in_reply(NoticeKind.ASIDE, message))
+                return
+        if message.age_s is not None and message.age_s > self._known.connected_s:
+            self._plan.delayed[job_id] = message.age_s
 
     def _asking_jobs(self, room_id: str) -> list[OpenJob]:
         place = State.AWAITING_INPUT, room_id, False
@@ -257,6 +274,7 @@ class _Planner:
             job.job_id, job.input_generation - stale, kind, message, storable(answer.text)
         )
         control.attachments = pack_attachments(message.attachments)
+        control.approves = approvals.judge_consent(answer)
         job.controls += 1
         job.answered |= not stale
         self._plan.controls.append(control)
@@ -332,6 +350,15 @@ class _Planner:
         job.closing = True
         self._plan.controls.append(control)
         return True
+
+
+def _is_aside(message: Mention, job: OpenJob) -> bool:
+    if not job.asks_approval or job.answered:
+        return False
+    if job.input_generation == 1 and job.asked_after(message):
+        return False
+    place = message.sender, message.ghost, message.context_key or message.room_id
+    return place == (job.sender, job.ghost, job.context_key or job.room_id)
 
 
 def _ends_conversation(command: RoomNotice, job: OpenJob) -> bool:

@@ -21,6 +21,7 @@ _INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
 _DEFAULT_LIMITS: Final = ScheduleLimits()
 _NOT_COMMANDS: Final = (
     NoticeKind.AGENT_REMOVED,
+    NoticeKind.ASIDE,
     NoticeKind.AUTH_FAILED,
     NoticeKind.EDIT_TOO_LATE,
     NoticeKind.COMMAND_EDITED,

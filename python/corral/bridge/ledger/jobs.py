@@ -84,6 +84,8 @@ class Job:
     retryable: bool | None = None  # whether `!retry` applies; None: its reason decides
     excerpt: str | None = None  # of a schedule's text
     context_key: str | None = None  # None: the room's conversation
+    aside_to: str | None = None  # the job during whose approval it was written
+    aside_generation: int | None = None  # that job's question
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

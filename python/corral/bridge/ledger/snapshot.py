@@ -5,6 +5,7 @@ so the same events may have a different age, be redacted or be missing. Dendrite
 """
 
 import json
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -60,6 +61,7 @@ class OpenJob:
     question_event: str | None = None
     question_txn_id: str | None = None
     closing: bool = False  # a cancellation has closed its question, or is about to
+    overtaken: bool = False  # see `answers.mark_overtaken`
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
@@ -83,6 +85,7 @@ class OpenJob:
             is_approval=self.asks_approval,
             needs_reply=RULES_OF[self.origin].needs_reply,
             choices=self.choices,
+            overtaken=self.overtaken,
         )
 
     def answers_in(self, root: str | None) -> bool:
@@ -128,6 +131,7 @@ class LedgerSnapshot:
     agents: dict[str, int] = field(default_factory=dict)
     spending: Spending | None = None  # None: no budget applies
     unprompted: Sequence[Sequence[str]] = ()  # the room and agent of each job without a message
+    connected_s: float = math.inf  # an older message may have waited out an outage
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "LedgerSnapshot":

@@ -106,7 +106,11 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.NOT_THE_ASKER: "This message was not applied: only the person who asked can answer.",
     Reason.ANSWER_UNCLEAR: (
         "This was not taken as an answer, so nothing was approved. Reply to the question itself. "
-        "If you cannot reply, use its code if it has one, or mention me with a plain yes or no."
+        "If you cannot reply, use its code if it has one."
+    ),
+    Reason.NOT_APPROVED: (
+        "The agent did not get this message: you wrote it during an approval, and that work was "
+        "not approved or did not finish. Send !retry to pass it on."
     ),
     Reason.ASKER_GONE: (
         "The person who could answer is not in this room, or may no longer use this agent. The "
@@ -156,7 +160,7 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     ),
 }
 NOTICES: Final[Mapping[Reason, str]] = {
-    reason: f"{text} {HOW_TO_RETRY}" if reason in RETRYABLE else text
+    reason: f"{text} {HOW_TO_RETRY}" if reason in RETRYABLE and "!retry" not in text else text
     for reason, text in _TEXTS.items()
 }
 

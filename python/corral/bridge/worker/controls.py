@@ -245,6 +245,9 @@ async def _address_question(run: JobRun, where: ports.Place) -> ports.Place:
         note = f"Only `{job.sender.replace('`', '')}` can answer."
     if room.bridged and (job.rules.needs_reply or await run.lease.has_other_question()):
         code = ids.answer_code(job.job_id, job.input_generation)
+    elif room.bridged:
+        later = ids.answer_code(job.job_id, job.input_generation)
+        note = f'{note} If you answer later, add the code {later}, as in "{later} yes".'.lstrip()
     header = send_event.reply_place(run).header
     return replace(where, notify=job.sender, header=header, note=note, answer_code=code)
 

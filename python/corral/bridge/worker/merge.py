@@ -29,6 +29,8 @@ async def merge_waiting(run: JobRun) -> None:
         fits = len(longer.encode()) <= max_bytes and len(more) <= FILES_MAX
         if not (may_share_turn(job, follower) and fits) or rules.refusal(more):
             break
+        if await preflight.is_withheld(run, follower):
+            break
         downloaded = await preflight.download_files(run, follower.attachments, loaded)
         if not isinstance(downloaded, preflight.FileRefusal):
             prompt, files, loaded = longer, more, downloaded

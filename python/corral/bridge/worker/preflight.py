@@ -4,11 +4,14 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from typing import Final
 
 from corral.bridge import crashpoints
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, unpack_attachments
+from corral.bridge.ledger import answers
+from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
 from corral.bridge.worker.context import AuthBackoff, JobRun
@@ -45,6 +48,13 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     return await load_attachments(run, job.attachments)
 
 
+async def is_withheld(run: JobRun, job: Job) -> bool:
+    """Whether the job is an aside that the agent could take as a yes to unapproved work."""
+    if job.aside_to is None:
+        return False
+    return not await run.lease.read_with(partial(answers.was_approved, job))
+
+
 async def _read_joined_room(run: JobRun, age_s: float) -> Room | None:
     """Return the job's room, or None if its ghost is not in it. An invited ghost is waited for."""
     job, homeserver = run.job, run.homeserver
@@ -61,6 +71,8 @@ async def _read_joined_room(run: JobRun, age_s: float) -> Room | None:
 async def _check_access(run: JobRun, room: Room) -> Reason | None:
     """Check again before the call: the settings may have changed while the job waited."""
     job = run.job
+    if await is_withheld(run, job):
+        return _find_refusal(run, room) or Reason.NOT_APPROVED
     if job.has_event:
         return _find_refusal(run, room)
     if not (job.rules.acts_for_owner and job.sender):

@@ -17,6 +17,7 @@ class Chat:
     place: str = ""
     group: bool = False  # several people can write there
     admin: bool = False  # the sender administers the room
+    unprompted: bool = False  # a schedule or webhook sent the message
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -34,7 +35,8 @@ def from_json(value: object) -> Chat:
     place = value.get("place")
     if not isinstance(place, str) or len(place) > PLACE_MAX_CHARS or not place.isprintable():
         place = ""
-    return Chat(place, group=value.get("group") is True, admin=value.get("admin") is True)
+    flags = {name: value.get(name) is True for name in ("group", "admin", "unprompted")}
+    return Chat(place, **flags)
 
 
 def decode(field: bytes | None) -> Chat:

@@ -1,6 +1,6 @@
 """The words that answer a question. The runner applies them, and the bridge holds back late ones.
 
-docs/how-to/connect-agent.md lists them.
+docs/how-to/talk-to-an-agent.md lists them.
 """
 
 import re
@@ -11,6 +11,11 @@ YES: Final = frozenset(
 )
 NO: Final = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
 ALWAYS: Final = "always"
+# What may follow a yes. `EVERY_TIME` also allows the same command until the request ends.
+EVERY_TIME: Final = "every time"
+ASSENTS: Final = frozenset(
+    {"go ahead", "go on", "go for it", "do", "do it", "do that", "run it", "proceed", "sure"}
+)
 APPROVAL_KEY: Final = "urn:corral:a2a:approval:1"  # in a question's A2A metadata: `{"id": …}`
 FORM_SUFFIX: Final = ".form"  # ends the id of a question that takes free text and runs no tool
 COURTESIES: Final = frozenset({"please", "pls", "thanks"})
@@ -32,3 +37,12 @@ def split_words(text: str) -> list[str]:
     """Return the words in lower case, without punctuation, skin tones and courtesies."""
     plain = _EMOJI_MODIFIERS.sub("", text).casefold().replace("thank you", "thanks")
     return [word for word in _BETWEEN_WORDS.split(plain) if word and word not in COURTESIES]
+
+
+def split_answer(text: str) -> tuple[list[str], str]:
+    """Return the words, and apart from them any listed phrase that follows a yes."""
+    words = split_words(text)
+    phrase = " ".join(words[1:])
+    if (phrase in ASSENTS or phrase == EVERY_TIME) and words[0] in YES:
+        return words[:1], phrase
+    return words, ""

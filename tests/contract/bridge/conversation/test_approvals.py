@@ -135,13 +135,14 @@ async def test_two_open_questions_need_a_reply_or_a_code(bridge, alice, group):
     await alice.membership(group, SCRIBE, "join")
     await mark_bridged(alice, group)
     async with bridge.configured(order="conversation"):
-        await ask_approval(bridge, alice, group)
+        first = await ask_approval(bridge, alice, group)
         await alice.say(group, "@scribe ask Delete the notes?")
         second = await alice.sees(group, SCRIBE, "Delete the notes?")
         await sees_reply(alice, group, await alice.say(group, "@echo yes"), HINT)
         await alice.say(group, "no " + re.search(r"\d{4}", second["content"]["body"])[0])
         await alice.sees(group, SCRIBE, "You said: no")
-        await bridge.settled(await alice.say(group, "@echo yes"))
+        coded = re.search(r"\d{4} yes", first["content"]["body"])[0]
+        await bridge.settled(await alice.say(group, coded))
     assert bridge.prompts()[2:] == ["no", "yes"]
 
 

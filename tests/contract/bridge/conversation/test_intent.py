@@ -57,7 +57,12 @@ async def test_an_overtaken_edit_does_not_bring_old_text_back(bridge, alice, dir
 
 @pytest.mark.parametrize(
     "how",
-    [pytest.param("delete", marks=pytest.mark.suite("ci")), "Stop!", "!stop", "!cancel please"],
+    [
+        pytest.param("delete", marks=pytest.mark.suite("ci")),
+        "@echo Stop!",
+        "!stop",
+        "!cancel please",
+    ],
 )
 async def test_the_asker_stops_a_running_request(bridge, alice, bob, group, how):
     asked = await keep_busy(alice, group)
@@ -168,7 +173,12 @@ async def test_an_edit_replaces_a_schedule_until_it_has_ended(bridge, alice, gro
 
 @pytest.mark.parametrize(
     ("command", "edited"),
-    [("!status", "!new"), ("@echo !help", "@echo deploy"), ("stop", "stop!"), ("!new", "!new x")],
+    [
+        ("!status", "!new"),
+        ("@echo !help", "@echo deploy"),
+        ("@echo stop", "@echo stop!"),
+        ("!new", "!new x"),
+    ],
 )
 async def test_an_edited_command_gets_a_notice_and_does_nothing(
     bridge, alice, group, command, edited
@@ -195,7 +205,7 @@ async def test_a_missing_file_and_a_stop_among_waiting_messages(bridge, alice, b
     }
     async with bridge.configured(merge_messages=True):
         await keep_busy(bob, group)
-        for text in ("@echo wipe", "@echo everything", "stop", "@echo a", "@echo b"):
+        for text in ("@echo wipe", "@echo everything", "@echo stop", "@echo a", "@echo b"):
             await alice.say(group, text)
         await alice.say(group, "report.txt", **lost)
         await bridge.admitted(last := await alice.say(group, "@echo c"))

@@ -35,11 +35,13 @@ async def test_only_the_askers_clear_yes_approves(chat):
 async def test_a_bare_yes_does_not_approve_a_webhooks_tool(chat, tmp_path):
     hook = {"agent": "scout", "room": DIRECT, "prompt": "ask x", "approver": ALICE}
     hook |= {"auth": "bearer", "secret_file": write_secret(tmp_path)}
+    chat.agent.card_answer = ports.Card("agent", "1.0", chat=True)
     await chat.start(webhooks={"ci": hook})
     await chat.ask("reply private", room=DIRECT)
     assert await chat.call_hook("ci", b"yes", sign("bearer", b"", "1")) == 202
     question = await chat.wait_for_question()
     assert chat.agent.sends[1].context_id is None  # the payload stays out of Alice's conversation
+    assert [sent.chat.unprompted for sent in chat.agent.sends] == [False, True]
     assert await chat.ask("yes", room=DIRECT) == "answer_unclear"
     await chat.write("no", room=DIRECT, **reply(question))
     assert await chat.outcome("webhook:ci:1") == "answered"
@@ -62,7 +64,8 @@ async def test_only_the_asker_or_an_admin_cancels(chat):
     request = await chat.write("@scout task inf x")
     await chat.wait_for(lambda: chat.prompts, "the call")
     await chat.react(request, "❌", BOB)
-    await chat.write("stop", BOB)
+    await chat.write("!stop", BOB)
+    await chat.write("cancel it")
     await chat.write("!cancel", BOB, **reply(request))
     await chat.write("!cancel", ALICE, DIRECT, **reply(request))
     await chat.deliver(chat.server.add(ROOM, BOB, "m.room.redaction", {"redacts": request}))
@@ -128,7 +131,8 @@ async def test_a_repeated_yes_that_arrives_late_does_not_approve_the_next_questi
     await chat.wait_for_question(2)
     repeated = chat.add_message("yes", room=DIRECT)
     repeated["origin_server_ts"] = chat.find_posts("which one?", DIRECT)[1]["origin_server_ts"] + 1
-    await chat.ledger.execute("UPDATE bridge_delegation_controls SET prepared_at = '2020-01-01'")
+    asked = "UPDATE bridge_delegation_controls SET prepared_at = now() - interval '1 minute'"
+    await chat.ledger.execute(asked)
     await chat.deliver(repeated)
     await chat.wait_for_row("SELECT 1 FROM bridge_delegation_controls WHERE error_code = 'stale'")
     assert chat.prompts == ["quiz 2 x", "yes"]

@@ -75,7 +75,7 @@ def bobs(link):
         (said("!status", usable=["clerk"]), "clerk", Via.COMMAND),
         (said("!status", usable=[]), "scout", Via.COMMAND),
         (said("!mode plan", usable=["clerk"]), "clerk", Via.COMMAND),
-        (said("stop", links=[RUNNING]), "scout", Via.STOP_WORD),
+        (said("!stop", links=[RUNNING]), "scout", Via.COMMAND),
         (said("a.txt", FILE, links=[WAITING]), "scout", Via.FILE),
     ],
 )
@@ -99,7 +99,8 @@ def test_which_agent_a_message_is_for(facts, ghost, via):
         said("yes", room=BRIDGED, links=[RUNNING, bobs(ASKING)]),
         said("!mode plan", usable=["scout", "clerk"]),
         said("/clear", usable=["scout"]),
-        said("stop", links=[bobs(RUNNING)]),
+        said("stop", links=[RUNNING]),
+        said("cancel it", links=[RUNNING]),
         said("stop", reply("$bobs"), links=[RUNNING]),
         said("a.txt", FILE, links=[RUNNING, bobs(WAITING)]),
         said("a.txt", FILE, links=[replace(WAITING, waiting_s=300.0)]),
@@ -208,9 +209,13 @@ def test_what_a_mention_asks(facts, intent):
     ("body", "via", "intent"),
     [
         ("yes", Via.FILE, Request("yes", may_answer=False)),
-        ("stop", Via.STOP_WORD, Stop(CHOOSING)),
         ("Stop, Bob", Via.QUESTION, Request("Stop, Bob")),
     ],
 )
 def test_what_a_message_asks_that_names_no_agent(body, via, intent):
     assert interpret_message(said(body, links=[CHOOSING]), Recipient("scout", via)) == intent
+
+
+def test_in_a_bridged_room_a_stop_word_after_somebody_elses_message_cancels_nothing():
+    facts = said("stop it", room=BRIDGED, links=[ASKING], is_contested=True)
+    assert interpret_message(facts, Recipient("scout", Via.QUESTION)) == Answer("stop it")

@@ -2,12 +2,12 @@
 
 import asyncio
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from corral.core.wire.decisions import ALWAYS, NO, YES, split_words
+from corral.core.wire.decisions import ALWAYS, EVERY_TIME, NO, YES, split_answer
 from corral.cowboy.attachments import Attachment
 from corral.cowboy.runner.acp import tool_calls
 from corral.cowboy.runner.acp.choices import Choice, find_choice, format_choices
@@ -24,6 +24,10 @@ ALWAYS_REACH = (
     '"Always" also covers other people\'s requests. The agent may keep it for good, and for all '
     "its conversations, in other rooms too."
 )
+EVERY_TIME_OFFER = (
+    f"**yes {EVERY_TIME}** allows exactly this command, in this directory, until this request "
+    "ends. The files that it runs may change meanwhile."
+)
 
 
 @dataclass(slots=True, eq=False)
@@ -39,6 +43,7 @@ class Permission:
     response: dict[str, object] = field(default_factory=lambda: build_response(None))
     has_advice: bool = False
     cwd: Path | None = None  # the agent's
+    remember: Callable[[], None] | None = None  # set if the command may be allowed every time
 
     def only(self, kind: str) -> Choice | None:
         """Return the option of this kind, unless there are several: those are a real choice."""
@@ -58,6 +63,8 @@ class Permission:
         text, attached = format_question(
             self.tool_call, left_s, self._listed, ", ".join(replies), self.cwd
         )
+        if self.remember:
+            text += f"\n\n{EVERY_TIME_OFFER}"
         if plan := find_plan(self.tool_call).strip():  # Codex also writes it as a message
             explanation = "" if explanation in plan else close_fence(explanation.replace(plan, ""))
         return f"{explanation.rstrip()}\n\n{text}".lstrip("\n"), attached
@@ -74,6 +81,10 @@ class Permission:
             option = self.only("allow_always")
             if not any(offered.kind == "allow_always" for offered in self.options):
                 return '"Always" is not available for this request.'
+        if option is None and decision and split_answer(text)[1] == EVERY_TIME:
+            if self.remember is None:
+                return f'"Yes {EVERY_TIME}" is not available for this request.'
+            self.remember()
         if option is None and decision:
             option = self.only("allow_once")
         if option is None and decision is not False:
@@ -132,7 +143,8 @@ def remove_mentions(text: str, agent: str) -> str:
 
 
 def _split_words(answer: bytes, agent: str) -> list[str]:
-    return split_words(remove_mentions(answer[:ANSWER_MAX_BYTES].decode(errors="replace"), agent))
+    text = remove_mentions(answer[:ANSWER_MAX_BYTES].decode(errors="replace"), agent)
+    return split_answer(text)[0]
 
 
 def find_option(options: object, kind: str) -> str | None:

@@ -27,6 +27,7 @@ from corral.cowboy.runner.acp import (
     session,
     unanswered,
 )
+from corral.cowboy.runner.acp.allowances import Allowances
 from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.approvals import as_object
 from corral.cowboy.runner.acp.background import Background
@@ -148,6 +149,7 @@ class Conversation:
         self.schedules = ScheduleTool(channel)
         self._settings = SessionSettings(plan, channel, self._call_in_session)
         self._chat = chats.Chat()
+        self._allowances = Allowances()
         self._resets_cost: bool | None = None
         self._cost_reported = asyncio.Event()
         self._record: RunRecord | None = None
@@ -399,6 +401,7 @@ class Conversation:
             blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
             self._instructed = True
         self._prompting, self._last_chunk = True, {}
+        self._allowances = Allowances()
         self._own_cycle = "possible" if self.late.enabled else "none"
         try:
             response = await self._call_in_session("session/prompt", prompt=blocks)
@@ -562,6 +565,7 @@ class Conversation:
             self.transcript.may_be_quiet = may_be_quiet
         self._last_chunk = update if kind == "agent_message_chunk" else self._last_chunk
         self.transcript.update(update)
+        self._allowances.observe(update)
 
     async def _handle(self, method: str, params: object, is_notification: bool) -> object:
         from acp import RequestError
@@ -610,12 +614,20 @@ class Conversation:
             if is_late:
                 self.late.touch()
             permission.select(None)
-        elif self._plan.permissions == "allow" and (option := permission.only("allow_once")):
+        elif self._is_allowed(permission, request) and (option := permission.only("allow_once")):
             permission.select(option)
         else:
             await self._ask(permission)
         self.denied |= not (is_late or permission.allowed.result())
         return permission.response
+
+    def _is_allowed(self, permission: Permission, request: dict[str, Any]) -> bool:
+        """Whether the operator or the asker has allowed the call beforehand."""
+        if self._plan.permissions == "allow":
+            return True
+        is_askers = self._prompting and self.late.starter == self.asker
+        is_prompted = is_askers and not self._chat.unprompted
+        return is_prompted and self._allowances.offer(permission, request)
 
     def _find_refusal(self, permission: Permission) -> str:
         """Return why a request is denied without a question, or nothing."""

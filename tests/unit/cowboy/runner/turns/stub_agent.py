@@ -3,6 +3,7 @@
 Each line of a prompt is one step:
 
     ask KIND PATH    ask permission for a tool call, and reply with the chosen option
+    run COMMAND      likewise, for a command
     tool KIND PATH   report a completed tool call
     fail KIND PATH   report a failed one
     sh COMMAND       reply with the command's output
@@ -63,6 +64,8 @@ def run_step(line, request_id):
     match verb:
         case "ask":
             say(ask(describe_call(rest)))
+        case "run":
+            say(ask(describe_call(f"execute {rest}") | {"rawInput": {"command": rest}}))
         case "tool" | "fail":
             update(
                 "tool_call",

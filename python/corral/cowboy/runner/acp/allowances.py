@@ -1,0 +1,89 @@
+"""The commands that a person has allowed for the rest of one prompt. No I/O.
+
+Codex names each command's directory. Claude does not, and its shell stays wherever a command has
+left it, so such an allowance ends with any call that may change the directory.
+"""
+
+import json
+import re
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+from corral.cowboy.redaction import MASK
+from corral.cowboy.runner.acp.approvals import Permission
+from corral.cowboy.runner.acp.late_output import is_from_subagent
+from corral.cowboy.runner.acp.shapes import as_list, as_object
+
+_CALL_IDS: Final = ("call_id", "turn_id")
+_QUOTES: Final = re.compile(r"""['"\\]""")
+_MOVES: Final = re.compile(
+    r"(?<![\w./-])(?:cd|chdir|pushd|popd|source|eval)(?![\w./-])|(?:^|[;&|{]|then|do)[ \t]*\.\s",
+    re.MULTILINE,
+)
+_ENTERS_ABSOLUTE_PATH: Final = re.compile(r"cd /[\w./-]* &&[^;\n]*")
+
+
+class Allowances:
+    def __init__(self) -> None:
+        self._allowed: set[str] = set()
+        self._moves = 0  # stands for the directory of a command that names none
+        # By the ids of calls that have not ended:
+        self._inputs: dict[str, dict[str, Any]] = {}
+        self._moving: set[str] = set()
+        self._delegated: set[str] = set()
+
+    def observe(self, update: Mapping[str, Any]) -> None:
+        """Follow a tool call, whether or not the agent asks about it."""
+        if "toolCallId" not in update:
+            return
+        call_id = str(update["toolCallId"])
+        if update.get("sessionUpdate") == "tool_call":  # some models reuse an id
+            self._inputs.pop(call_id, None)
+        self._inputs.setdefault(call_id, {}).update(as_object(update.get("rawInput")))
+        if is_from_subagent(update):
+            self._delegated.add(call_id)
+        if _may_change_directory(update):
+            self._moving.add(call_id)
+        if call_id in self._moving:
+            self._moves += 1
+        if update.get("status") in ("completed", "failed"):
+            del self._inputs[call_id]
+            self._moving.discard(call_id)
+            self._delegated.discard(call_id)
+
+    def _identify(self, call_id: str, call: Mapping[str, Any]) -> str | None:
+        """Return all that a request says except ids, or None if that identifies no command."""
+        if _may_change_directory(call):
+            self._moving.add(call_id)
+        given = self._inputs.get(call_id, {}) | as_object(call.get("rawInput"))
+        arguments = {key: value for key, value in given.items() if key not in _CALL_IDS}
+        line = arguments.get("command")
+        if call.get("kind") != "execute" or not line or call_id in self._delegated:
+            return None
+        names_directory = bool(arguments.get("cwd") or _ENTERS_ABSOLUTE_PATH.fullmatch(str(line)))
+        if self._moving and not names_directory:
+            return None
+        content = [
+            one for one in as_list(call.get("content")) if "terminalId" not in as_object(one)
+        ]
+        labels = [call.get(key) for key in ("name", "title", "locations")]
+        directory = None if names_directory else self._moves
+        whole = json.dumps([arguments, content, labels, directory], sort_keys=True)
+        return None if MASK.decode() in whole else whole  # two secrets would look the same
+
+    def offer(self, permission: Permission, request: Mapping[str, Any]) -> bool:
+        """Let the person allow a request's command. Return whether they have done so before."""
+        call_id = str(as_object(request.get("toolCall")).get("toolCallId"))
+        command = self._identify(call_id, permission.tool_call)
+        if command is None or not permission.only("allow_once"):
+            return False
+        permission.remember = partial(self._allowed.add, command)
+        return command in self._allowed
+
+
+def _may_change_directory(call: Mapping[str, Any]) -> bool:
+    arguments = as_object(call.get("rawInput"))
+    if call.get("title") in ("EnterWorktree", "ExitWorktree") or arguments.get("isolation"):
+        return True
+    return _MOVES.search(_QUOTES.sub("", str(arguments.get("command")))) is not None

@@ -1,0 +1,86 @@
+"""`yes every time` covers one command in one directory, until its request ends."""
+
+import pytest
+
+from corral.core.wire.chats import Chat
+from corral.cowboy.runner.acp.allowances import Allowances
+from corral.cowboy.runner.acp.approvals import Permission
+from corral.cowboy.runner.acp.choices import Choice
+
+MAKE, ANSWER = "run make", "Yes, every time"
+CLAUDE = {"command": "make", "description": "Build"}
+CODEX = {"command": "make", "cwd": "/a"}
+
+
+async def test_only_the_askers_explicit_answer_allows_a_command_and_only_for_its_request(runner):
+    await runner.start(late_output=True)
+    question = await runner.run("\n".join([MAKE] * 4 + ["run make install"]))
+    assert b"The files that it runs may change" in question.reply
+    assert b"Only the person" in (await runner.answer(question, ANSWER, sender=b"bob")).reply
+    assert b"by replying" in (await runner.run(ANSWER)).reply
+    assert b"not a plain" in (await runner.answer(question, f"{ANSWER} it is safe")).reply
+    question = await runner.answer(question, "yes, go ahead")
+    assert runner.decisions == ["allow_once"]
+    question = await runner.answer(question, ANSWER)
+    assert b"make install" in question.reply
+    await runner.answer(question, "no")
+    assert runner.decisions == ["allow_once"] * 4 + ["reject_once"]
+
+    await runner.answer(await runner.run(f"{MAKE}\nend\n{MAKE}"), ANSWER)
+    late = (await runner.continue_late()).result
+    assert b"not available" in (await runner.answer(late, ANSWER)).reply
+
+
+async def test_unprompted_work_is_asked_each_time(runner):
+    await runner.start()
+    question = await runner.run(MAKE, chat=Chat(unprompted=True).encode().encode())
+    assert b"every time" not in question.reply
+    assert b"not available" in (await runner.answer(question, ANSWER)).reply
+
+
+def ran(command, status="completed"):
+    return [
+        {"toolCallId": "x", "rawInput": {"command": command}},
+        {"toolCallId": "x", "status": status},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("first", "updates", "changes", "is_covered"),
+    [
+        (CLAUDE, ran("ls . cd.txt"), {}, True),
+        (CODEX, ran("cd b"), {"call_id": "2"}, True),
+        ({"command": "cd /a && make"}, ran("cd b"), {}, True),
+        (CLAUDE, [], {"command": "make "}, False),
+        (CLAUDE, [], {"dangerouslyDisableSandbox": True}, False),
+        (CODEX, [], {"cwd": "/b"}, False),
+        (CODEX, [], {"additionalPermissions": {"network": {"enabled": True}}}, False),
+        *((CLAUDE, ran(line), {}, False) for line in ("cd b", "ls;'cd'", "pushd b", "ls && . env")),
+        (CLAUDE, ran("cd b", "pending"), {}, False),
+        (CLAUDE, [{"toolCallId": "x", "title": "EnterWorktree", "status": "completed"}], {}, False),
+        (CLAUDE, [{"toolCallId": "2", "rawInput": {"workdir": "/b"}}], {}, False),
+        (
+            CLAUDE,
+            [{"toolCallId": "2", "_meta": {"claudeCode": {"parentToolUseId": "x"}}}],
+            {},
+            False,
+        ),
+        ({"command": "cd .. && make"}, [], {}, False),
+        ({"command": "login [redacted]"}, [], {}, False),
+        ({}, [], {}, False),
+    ],
+)
+def test_which_later_call_an_allowance_covers(first, updates, changes, is_covered):
+    allowances = Allowances()
+
+    def ask(call_id, arguments):
+        call = {"kind": "execute", "rawInput": arguments, "content": [{"terminalId": call_id}]}
+        permission = Permission(call, None, [Choice("y", "Yes", kind="allow_once")])
+        return permission, allowances.offer(permission, {"toolCall": {"toolCallId": call_id}})
+
+    permission, _ = ask("1", first)
+    if permission.remember:
+        permission.remember()
+    for update in [{"toolCallId": "1", "status": "completed"}, *updates]:
+        allowances.observe(update)
+    assert ask("2", first | changes)[1] is is_covered
