@@ -50,11 +50,11 @@ groups:
           runbook: docs/runbooks/storage.md#a-disk-is-nearly-full
 
       - alert: CowboyMessageUnanswered
-        expr: cowboy_oldest_unanswered_seconds > 1800
+        expr: cowboy_oldest_unanswered_seconds > 3900
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A message to {{ $labels.agent }}/{{ $labels.source }} has had no reply for 30 minutes.
+          summary: A message to {{ $labels.agent }}/{{ $labels.source }} has had no reply for 65 minutes.
           runbook: docs/runbooks/missing-reply.md
 
       - alert: CowboyBacklogFull

@@ -28,11 +28,11 @@ groups:
           runbook: docs/runbooks/gateway.md#redis-is-unusable
 
       - alert: GatewayTaskUnanswered
-        expr: gateway_oldest_task_seconds > 1800
+        expr: gateway_oldest_task_seconds > 3900
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A task of {{ $labels.agent }} has been open for 30 minutes.
+          summary: A task of {{ $labels.agent }} has had no reply for 65 minutes.
           runbook: docs/runbooks/gateway.md#a-task-does-not-finish
 
       - alert: GatewayTasksOverdue

@@ -53,6 +53,7 @@ let
       reconcile.keepDefault = true;
       answer_max_bytes.note = "An agent behind the local gateway gets 16 MiB.";
       prompt_max_bytes.note = "Unset: 7168 for a live session behind the local gateway.";
+      input_wait_timeout_s.note = "Unset: as for `task_timeout_s`, from `approval_timeout_s`.";
       task_timeout_s.description = ''
         Timeout of one task. Unset: the value in `settings`. If that is unset too, an agent behind
         the local gateway gets its turn timeout plus 60 s, and at least 600 s.

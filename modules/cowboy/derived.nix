@@ -158,13 +158,13 @@ rec {
     wants = [ "cowboy-rotate.service" ];
   };
 
-  # The effective turn timeout of a source, or null.
-  turnTimeout =
-    agent: source:
+  # The effective value of a timeout of a source's runner, or null.
+  timeout =
+    name: agent: source:
     let
       used = topology.agents.${agent}.sources.${source}.runner or noRunner;
     in
-    used.turn_timeout_s or schemas.runners.${used.kind}.turn_timeout_s.default or null;
+    used.${name} or schemas.runners.${used.kind}.${name}.default or null;
 
   isLiveSession =
     agent: source: (topology.agents.${agent}.sources.${source}.runner or noRunner).kind == "tamq";

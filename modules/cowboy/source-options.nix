@@ -21,6 +21,8 @@ let
         mode = lib.mkDefault (preset.mode or null);
         linked_files = lib.mkDefault (preset.linked_files or null);
         shared_memory = lib.mkDefault (preset.shared_memory or null);
+        turn_timeout_s = lib.mkDefault preset.turn_timeout_s;
+        approval_timeout_s = lib.mkDefault preset.approval_timeout_s;
         environment = lib.mapAttrs (_: lib.mkDefault) (preset.environment or { });
       };
     };

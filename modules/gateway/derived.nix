@@ -39,7 +39,7 @@ rec {
   credential = name: "/run/credentials/${unit}.service/${name}";
 
   inherit (cowboy) redisClient;
-  turnTimeout = agent: cowboy.turnTimeout agent.name agent.source;
+  timeout = name: agent: cowboy.timeout name agent.name agent.source;
   isLiveSession = agent: cowboy.isLiveSession agent.name agent.source;
   sourceOf = agent: cowboy.topology.agents.${agent.name}.sources.${agent.source} or { };
   isAcp = agent: ((sourceOf agent).runner.kind or null) == "acp";
@@ -59,7 +59,8 @@ rec {
       inherit (options) source description;
       password_file = credential (identity agent options);
       skills = lib.mapNullable (map (skill: removeAttrs skill [ "_module" ])) options.skills;
-      turn_timeout_s = turnTimeout options;
+      turn_timeout_s = timeout "turn_timeout_s" options;
+      approval_timeout_s = timeout "approval_timeout_s" options;
       schedule_tool = if hasScheduleTool options then true else null;
       shared_files = if isAcp options then true else null;
     };

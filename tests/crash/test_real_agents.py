@@ -175,6 +175,19 @@ async def test_attachments_progress_and_cancel(lab, agent):
         assert (await chat.reply(entry)).outcome == "cancelled"
 
 
+@pytest.mark.parametrize("agent", ["claude", "codex"])
+async def test_the_model_learns_that_an_expired_question_was_not_refused(lab, agent):
+    async with house_with(runner_for(lab, agent) | {"approval_timeout_s": 1}) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat, mark = Chat(house), lab.root / f"{agent}-expired"
+        question = await chat.say(f"RUN{{{{touch {mark}}}}} ESCALATE")
+        assert question.outcome == "input_required"
+        await chat.say(f"continue, {agent}")
+        assert "The user did not refuse it" in lab.read_notes(f"continue, {agent}")
+        assert not mark.exists()
+
+
 def call(tool, **arguments):
     return f"CALL{{{{{tool} {json.dumps(arguments, indent=1)} }}}}"
 

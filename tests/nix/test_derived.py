@@ -85,6 +85,23 @@ def test_the_bridge_waits_longer_than_the_turn(runner):
     assert gateway["agents"]["a"].get("schedule_tool", False) == (source.runner.kind == "acp")
 
 
+@pytest.mark.parametrize(
+    ("runner", "bridge_setting", "question_s", "wait_s"),
+    [
+        ("", "settings = { }", 43_200, 43_260),
+        ("approval_timeout_s = 900;", "settings = { }", 900, 960),
+        ("", "settings.input_wait_timeout_s = 90", 43_200, 90),
+        ("", "agents.a.input_wait_timeout_s = 90", 43_200, 90),
+    ],
+)
+def test_the_wait_for_an_answer_is_derived_unless_set(runner, bridge_setting, question_s, wait_s):
+    more = f"services.a2a-bridge.{bridge_setting};"
+    bridge, gateway, _ = files(f'preset = "codex"; {runner}', more)
+    assert gateway["agents"]["a"]["approval_timeout_s"] == question_s
+    assert (bridge | bridge["agents"]["a"])["input_wait_timeout_s"] == wait_s
+    assert bridge["agents"]["a"]["task_timeout_s"] == 3_660
+
+
 @pytest.mark.parametrize("scope", ["settings", "agents.a"])
 def test_an_explicit_task_timeout_wins(scope):
     more = f"services.a2a-bridge.{scope}.task_timeout_s = 90;"

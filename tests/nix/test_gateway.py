@@ -168,6 +168,7 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     assert {one for one in agent if "." not in one} | {
         "password_file",
         "turn_timeout_s",
+        "approval_timeout_s",
         "schedule_tool",
         "shared_files",
     } == set(AgentEntry.model_fields)

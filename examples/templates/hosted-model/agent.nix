@@ -17,10 +17,7 @@
   nixpkgs.config.allowUnfreePackages = [ "claude-code" ];
 
   services.cowboy.agents.claude = {
-    runner = {
-      preset = "claude";
-      turn_timeout_s = 1800;
-    };
+    runner.preset = "claude";
     path = [
       pkgs.claude-agent-acp
       pkgs.git

@@ -189,6 +189,7 @@ class NoticeKind(StrEnum):
     ASIDE = "aside"  # a message waits for its sender's approval
     SCHEDULE = "schedule"  # its text is stored with it
     HELD = "held"  # likewise
+    BEHIND_QUESTION = "behind_question"  # likewise
     ALERT = "alert"  # likewise; it never expires
 
 

@@ -174,6 +174,7 @@ class Card:
     streams: bool = field(default=False, compare=False)  # `Subscriptions.watch` can be used
     schedule_context: bool = field(default=False, compare=False)  # it wants one with each message
     chat: bool = field(default=False, compare=False)  # it wants each message's chat described
+    turn_timeout_s: float | None = field(default=None, compare=False)
 
 
 CardResult = Card | Unreachable | AuthFailed | Refused

@@ -148,6 +148,7 @@ def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:
             api_key_header=agent.api_key_header,
             oauth=_oauth_client(agent),
             task_timeout_s=agent.task_timeout_s or settings.task_timeout_s,
+            input_wait_timeout_s=agent.input_wait_timeout_s or settings.input_wait_timeout_s,
         )
         for key, agent in settings.agents.items()
     }
@@ -167,7 +168,10 @@ def _oauth_client(agent: AgentSettings) -> OAuthClient | None:
 def job_policy(settings: BridgeSettings) -> Policy:
     agents = {
         key: AgentPolicy(
-            agent.task_timeout_s or settings.task_timeout_s, agent.reconcile, agent.idempotent
+            agent.task_timeout_s or settings.task_timeout_s,
+            agent.reconcile,
+            agent.idempotent,
+            agent.input_wait_timeout_s,
         )
         for key, agent in settings.agents.items()
     }
@@ -404,6 +408,7 @@ class Bridge:
         }
         profiles |= {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}
         notices = RoomNotices(ledger, rooms, directory, policy, profiles)
+        notices.order_per_conversation = settings.order == "conversation"
         lookups = Lookups(rooms, directory, store)
         joining: InviteHandler = InviteHandler(
             rooms,

@@ -104,6 +104,7 @@ class AgentSettings(BaseModel):
     )
     request_timeout_s: float | None = Field(default=None, gt=0, le=3_600)
     task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
+    input_wait_timeout_s: float | None = Field(default=None, gt=0, le=604_800)
     subscribe: bool | None = Field(
         default=None,
         description="Subscribe to tasks if the card offers streaming. Unset: only with A2A 1.0.",

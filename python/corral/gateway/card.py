@@ -21,6 +21,7 @@ class Profile:
     input_modes: Sequence[str] = ("text/plain", "application/json", "*/*")
     schedule_tool: bool = False
     shared_files: bool = False
+    approval_timeout_s: float | None = None
 
 
 def build_card(
@@ -44,11 +45,13 @@ def build_card(
     about = "A message's metadata can describe its chat: `place`, `group`, `admin`, `unprompted`."
     shared = {a2a.SHARED_FILES_PARAMETER: profile.shared_files}
     extensions.append(_build_extension(a2a.CHAT_URI, about, shared))
-    if (limit := profile.turn_timeout_s) is not None:
-        about = "The longest time that the agent may work on one message."
-        extensions.append(
-            _build_extension(a2a.TURN_TIMEOUT_URI, about, {a2a.TURN_TIMEOUT_PARAMETER: limit})
-        )
+    timeouts = {
+        a2a.TURN_TIMEOUT_PARAMETER: profile.turn_timeout_s,
+        a2a.APPROVAL_TIMEOUT_PARAMETER: profile.approval_timeout_s,
+    }
+    if known := {name: seconds for name, seconds in timeouts.items() if seconds}:
+        about = "How long the agent may work on one message, and wait for an answer."
+        extensions.append(_build_extension(a2a.TURN_TIMEOUT_URI, about, known))
     if profile.schedule_tool:
         about = "The agent uses the sender's time zone and schedules, from a message's metadata."
         extensions.append(_build_extension(CONTEXT_KEY, about, {}))

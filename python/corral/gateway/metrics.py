@@ -18,7 +18,7 @@ from corral.gateway.wire import Method
 NAMESPACE: Final = "gateway"
 GAUGES: Final = {
     "tasks": (("agent", "client", "state"), "Open tasks by state."),
-    "oldest_task_seconds": (("agent",), "Age of the oldest open task."),
+    "oldest_task_seconds": (("agent",), "Longest wait of a task for the agent's reply."),
     "open_tasks_max": ((), "Limit on open tasks per client and agent."),
     "open_tasks": (("client",), "Open tasks of the client at its busiest agent."),
     "known_tasks": ((), "Upper estimate of stored tasks, finished ones included."),
@@ -68,7 +68,8 @@ async def count_tasks(reader: SqliteReader) -> TaskCounts:
     for row in await reader.fetch(expiry.SQL["gauge_tasks"], {}):
         agent = row["agent"]
         tasks[agent, row["client"], State(row["state"])] = row["tasks"]
-        oldest[agent] = min(oldest.get(agent, row["oldest_ms"]), row["oldest_ms"])
+        if row["state"] != State.INPUT_REQUIRED:
+            oldest[agent] = min(oldest.get(agent, row["oldest_ms"]), row["oldest_ms"])
     deliveries = {
         row["agent"]: (row["deliveries"], row["oldest_ms"])
         for row in await reader.fetch(expiry.SQL["gauge_deliveries"], {})

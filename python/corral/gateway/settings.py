@@ -10,6 +10,7 @@ from pydantic_settings import SettingsConfigDict
 from corral.core.http.limits import HttpLimits
 from corral.core.redis.settings import RedisSettings
 from corral.core.settings import FileMode
+from corral.core.wire.a2a import TIMEOUT_MARGIN_S
 from corral.gateway import redis_connection
 from corral.gateway.card import Profile
 from corral.gateway.domain import Limits
@@ -17,6 +18,7 @@ from corral.gateway.redis_connection import SOURCE, Stream
 
 DEFAULTS: Final = Limits()
 HTTP_DEFAULTS: Final = HttpLimits()
+AGENT_TIMEOUT_OF = {"task_timeout_s": "turn_timeout_s", "input_timeout_s": "approval_timeout_s"}
 YEAR_S: Final = 365 * 86_400
 
 Name = Annotated[str, Field(pattern=r"^[a-z][a-z0-9-]{0,30}$")]
@@ -50,6 +52,12 @@ class AgentEntry(BaseModel):
     skills: tuple[Skill, ...] = Field(default=(), description="Skills listed in the card.")
     turn_timeout_s: float | None = Field(
         default=None, gt=0, le=YEAR_S, description="The agent's turn timeout, stated in the card."
+    )
+    approval_timeout_s: float | None = Field(
+        default=None,
+        gt=0,
+        le=YEAR_S,
+        description="How long its questions wait, stated in the card.",
     )
     schedule_tool: bool = Field(
         default=False, description="Ask the bridge for the sender's time zone and schedules."
@@ -163,7 +171,13 @@ class GatewaySettings(RedisSettings):
 
     @property
     def limits(self) -> Limits:
-        return Limits(**self.model_dump(include={field.name for field in fields(Limits)}))
+        """Unset timeouts outlast those of every agent."""
+        values = self.model_dump(include={field.name for field in fields(Limits)})
+        for name in AGENT_TIMEOUT_OF.keys() - self.model_fields_set:
+            for entry in self.agents.values():
+                needed_s = (getattr(entry, AGENT_TIMEOUT_OF[name]) or 0) + TIMEOUT_MARGIN_S
+                values[name] = max(values[name], needed_s)
+        return Limits(**values)
 
     @property
     def http_limits(self) -> HttpLimits:
@@ -177,6 +191,7 @@ class GatewaySettings(RedisSettings):
             skill.model_dump() | {"tags": skill.tags or (skill.id,)} for skill in entry.skills
         ]
         profile = Profile(skills, entry.turn_timeout_s, shared_files=entry.shared_files)
+        profile = replace(profile, approval_timeout_s=entry.approval_timeout_s)
         if self.attachments_max_bytes:
             return replace(profile, schedule_tool=entry.schedule_tool)
         return replace(profile, input_modes=("text/plain",))

@@ -41,7 +41,7 @@ AT_LIMIT = {
     series("healthy", SOURCE): "1x240",
     series("last_poll_age_seconds", SOURCE): "60x240",
     series("runner_connected", AGENT): "1x240",
-    series("oldest_unanswered_seconds", SOURCE): "1800x240",
+    series("oldest_unanswered_seconds", SOURCE): "3900x240",
     series("open_turns", SOURCE): "999x240",
     series("backlog_max", SOURCE): "1000x240",
     series("turns", SOURCE | {"state": "held"}): "0x240",
@@ -91,8 +91,8 @@ CASES = {
         "storage.md#a-disk-is-nearly-full", labels=AGENT,
     ),
     "CowboyMessageUnanswered": Case(
-        series("oldest_unanswered_seconds", SOURCE), "1800x120 1801x120", "warning",
-        "A message to scout/a2a has had no reply for 30 minutes.", "missing-reply.md",
+        series("oldest_unanswered_seconds", SOURCE), "3900x120 3901x120", "warning",
+        "A message to scout/a2a has had no reply for 65 minutes.", "missing-reply.md",
     ),
     "CowboyBacklogFull": Case(
         series("open_turns", SOURCE), "999x120 1000x120", "warning",

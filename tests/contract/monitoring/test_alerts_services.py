@@ -41,7 +41,7 @@ GATEWAY = Rules(
         WRITTEN: "0+15x240",
         WORKS: "1x240",
         DELIVERY: "60x240",
-        TASK: "1800x240",
+        TASK: "3900x240",
         OVERDUE: "5x240",
         OPEN: "99x240",
         series("gateway_open_tasks_max", {}): "100x240",
@@ -67,8 +67,8 @@ GATEWAY = Rules(
             "gateway.md#redis-is-unusable", AGENT,
         ),
         "GatewayTaskUnanswered": Case(
-            TASK, "1800x120 1801x120", "warning",
-            "A task of scout has been open for 30 minutes.",
+            TASK, "3900x120 3901x120", "warning",
+            "A task of scout has had no reply for 65 minutes.",
             "gateway.md#a-task-does-not-finish", AGENT,
         ),
         "GatewayTasksOverdue": Case(

@@ -180,6 +180,10 @@ class AgentLab(contextlib.ExitStack):
         """Return the user messages containing `part` that the model was asked to answer."""
         return self._requests("user", part)
 
+    def read_notes(self, prompt):
+        """Return the runner's notes in the request that ended with this prompt."""
+        return next("\n".join(one["notes"]) for one in self._read_log() if one["text"] == prompt)
+
     def last_model(self):
         return [one["model"] for one in self._read_log() if one["role"] != "housekeeping"][-1]
 

@@ -247,6 +247,7 @@ class Handler(BaseHTTPRequestHandler):
         model = body.get("model") or self.path
         keys = [self.headers[name] for name in KEY_HEADERS if name in self.headers]
         entry = {"role": role, "text": text, "model": model, "keys": keys}
+        entry["notes"] = re.findall(r'Note from the chat[^"]*', json.dumps(body))
         with (directory / "requests.jsonl").open("ab", buffering=0) as log:
             log.write(json.dumps(entry).encode() + b"\n")
         if role == "housekeeping":

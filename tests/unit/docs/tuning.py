@@ -12,6 +12,7 @@ from pydantic.fields import FieldInfo
 # Numbers that describe a deployment, or that most operators have to consider.
 NEEDED_NUMBERS = frozenset({
     "account_rate_per_min",
+    "approval_timeout_s",
     "cancel_power_level",
     "history_messages",
     "listen_port",

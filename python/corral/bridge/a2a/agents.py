@@ -60,6 +60,7 @@ class HttpAgents:
                 streams=endpoint.card.streaming and subscribe,
                 schedule_context=endpoint.card.schedule_context,
                 chat=endpoint.card.chat,
+                turn_timeout_s=endpoint.card.turn_timeout_s,
             )
         refused = endpoint.kind is Kind.REFUSED
         return Refused(endpoint.code) if refused else _classify_read_fault(endpoint)

@@ -66,6 +66,7 @@ class AgentCard:
     schedule_context: bool = False
     chat: bool = False  # it reads a description of each message's chat
     shared_files: bool = False  # one of its conversations can read the others
+    approval_timeout_s: float | None = None
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -100,6 +101,9 @@ def parse(body: bytes) -> AgentCard:
         idempotent_for_s=_read_seconds(extensions, a2a.IDEMPOTENT_URI, a2a.RETENTION_PARAMETER),
         streaming=capabilities.get("streaming") is True,
         turn_timeout_s=_read_seconds(extensions, a2a.TURN_TIMEOUT_URI, a2a.TURN_TIMEOUT_PARAMETER),
+        approval_timeout_s=_read_seconds(
+            extensions, a2a.TURN_TIMEOUT_URI, a2a.APPROVAL_TIMEOUT_PARAMETER
+        ),
         security=_parse_security(card),
         late_output=any(extension["uri"] == a2a.LATE_OUTPUT_URI for extension in extensions),
         schedule_context=any(extension["uri"] == CONTEXT_KEY for extension in extensions),

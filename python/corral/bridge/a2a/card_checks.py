@@ -90,13 +90,16 @@ def check_card(target: Target, card: AgentCard) -> Iterator[findings.Finding]:
         hint = "the bridge does not support it: ask the agent's operator"
         yield _error("card_extension_required", text, hint)
     yield from _check_idempotency(target, card)
-    task_s, turn_s = target.task_timeout_s, card.turn_timeout_s
-    if task_s is not None and turn_s is not None and task_s < turn_s:
-        text = (
-            f"the agent allows {turn_s:.0f} s per turn, but the bridge cancels after {task_s:.0f} s"
-        )
-        hint = f"set agents.{target.agent}.task_timeout_s to more than {turn_s:.0f}"
-        yield _warning("card_timeout_mismatch", text, hint)
+    for unit, setting, allowed_s in (
+        ("turn", "task_timeout_s", card.turn_timeout_s),
+        ("question", "input_wait_timeout_s", card.approval_timeout_s),
+    ):
+        ours_s = getattr(target, setting)
+        if ours_s is not None and allowed_s is not None and ours_s < allowed_s:
+            text = f"the agent allows {allowed_s:.0f} s per {unit}, "
+            text += f"but the bridge cancels after {ours_s:.0f} s"
+            hint = f"set agents.{target.agent}.{setting} to more than {allowed_s:.0f}"
+            yield _warning("card_timeout_mismatch", text, hint)
 
 
 def check_target(target: Target) -> Iterator[findings.Finding]:

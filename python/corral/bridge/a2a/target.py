@@ -51,6 +51,7 @@ class Target:
     api_key_file: Path | None = None
     api_key_header: str | None = None  # None: use the card's
     oauth: OAuthClient | None = None
+    input_wait_timeout_s: float | None = None  # like `task_timeout_s`
 
 
 def read_token(path: Path) -> bytes:

@@ -39,6 +39,10 @@ INTERVAL_S: Final = 1.0
 RETRY_S: Final = 5.0
 BATCH: Final = 16
 WAITING_AFTER: Final = timedelta(seconds=1)
+BEHIND_QUESTION: Final = (
+    "Your message is waiting, because `%s` has not answered an agent's question here yet. "
+    "It runs when that request has ended."
+)
 PURGE_EVERY_S: Final = 3_600.0
 LINK_RETENTION: Final = timedelta(days=90)
 
@@ -57,6 +61,7 @@ class RoomNotices:
     wake: asyncio.Event = field(default_factory=asyncio.Event)
     _retry_at_s: dict[str, float] = field(default_factory=dict)
     _purge_at_s: float = 0.0
+    order_per_conversation: bool = False
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
@@ -68,6 +73,9 @@ class RoomNotices:
         now_s = time.monotonic()
         self._retry_at_s = {key: at_s for key, at_s in self._retry_at_s.items() if at_s > now_s}
         await self.ledger.execute(SQL["mark_waiting"], WAITING_AFTER, BATCH)
+        await self.ledger.execute(
+            SQL["mark_behind_question"], self.order_per_conversation, BEHIND_QUESTION
+        )
         for row in await self.ledger.fetch(SQL["due_notices"], list(self._retry_at_s), BATCH):
             await self._deliver(row)
         if now_s >= self._purge_at_s:

@@ -23,6 +23,7 @@ _NOT_COMMANDS: Final = (
     NoticeKind.AGENT_REMOVED,
     NoticeKind.ASIDE,
     NoticeKind.AUTH_FAILED,
+    NoticeKind.BEHIND_QUESTION,
     NoticeKind.EDIT_TOO_LATE,
     NoticeKind.COMMAND_EDITED,
 )

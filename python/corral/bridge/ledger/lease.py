@@ -117,13 +117,21 @@ class LeasedJob:
         await self.change("poll_failed", error_code(code))
 
     async def await_input(
-        self, view: TaskView, *, question: str, files: bytes | None, timeout_s: float
+        self,
+        view: TaskView,
+        *,
+        question: str,
+        files: bytes | None,
+        timeout_s: float,
+        next_turn_s: float = 0.0,
     ) -> None:
+        """After the answer, the task has at least `next_turn_s` left."""
         context_id = view.context_id or self.job.context_id
         timeout, choices = timedelta(seconds=timeout_s), approvals.digest_choices(question)
         await self.commit(
             ("resumed", view.status_id or None, view.status_time or None, files),
             ("ask", view.task_id, context_id, question, timeout, view.asks_approval, choices),
+            ("extend_deadline", timedelta(seconds=next_turn_s)),
         )
 
     async def resume_task(self) -> None:

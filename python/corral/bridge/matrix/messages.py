@@ -53,7 +53,10 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.REDACTED: "Canceled: the message was removed.",
     Reason.AGENT_REFUSED: "The agent could not accept this request. It was not started.",
     Reason.AUTH_REQUIRED: "The agent asks for credentials, which are never passed on. It stopped.",
-    Reason.INPUT_TIMEOUT: "The agent's question was not answered in time. It stopped waiting.",
+    Reason.INPUT_TIMEOUT: (
+        "The agent's question was not answered in time. It stopped waiting. "
+        "Send a new message to continue."
+    ),
     Reason.TASK_TIMEOUT: "The agent did not finish in time. The outcome is unknown.",
     Reason.TASK_LOST: "The agent no longer has a record of this request. The outcome is unknown.",
     Reason.TASK_INTERRUPTED: "The agent was interrupted. The outcome is unknown.",

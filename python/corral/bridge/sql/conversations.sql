@@ -175,6 +175,28 @@ SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_del
                           WHERE done_at IS NULL AND kind = 'waiting' AND event_id IS NULL))
 ON CONFLICT DO NOTHING;
 
+-- name: mark_behind_question
+-- Tell each person once that they wait behind a request with an open question. $1 whether order is
+-- per conversation, $2 the text, with %s for the asker. In the question's own conversation, its
+-- asker gets a hint from the intake instead.
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root, body)
+SELECT notice_id, 'behind_question', job.room_id, job.ghost, job.sender, job.event_id,
+       job.thread_root, format($2::text, replace(older.sender, '`', ''))
+  FROM bridge_delegations AS older
+  JOIN bridge_delegations AS job
+    ON job.terminal_at IS NULL AND job.room_id = coalesce(older.moved_to, older.room_id)
+   AND older.seq < job.seq AND bridge_queues_behind(job, older),
+       LATERAL (SELECT 'behind-' || md5(older.job_id || job.sender) AS notice_id) AS pair
+ WHERE older.terminal_at IS NULL AND older.state = 'awaiting_input'
+   AND job.state = 'pending' AND job.origin = 'message'
+   AND (NOT $1::boolean OR (job.ghost, bridge_context_thread(job.context_key))
+                           = (older.ghost, bridge_context_thread(older.context_key)))
+   AND (job.sender, job.ghost, coalesce(job.context_key, job.room_id))
+       <> (older.sender, older.ghost, coalesce(older.context_key, older.room_id))
+   AND NOT EXISTS (SELECT FROM bridge_room_notices AS n WHERE n.notice_id = pair.notice_id)
+ ORDER BY job.seq
+ON CONFLICT DO NOTHING;
+
 -- name: due_notices
 -- $1 notices in backoff, $2 limit. A waiting sign is due again, for removal, when its job starts.
 SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s

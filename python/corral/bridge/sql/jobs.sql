@@ -209,6 +209,13 @@ WITH job AS (
 )
 SELECT * FROM job;
 
+-- name: extend_deadline
+-- Follows `ask`. The suspended timeout has at least $4 left.
+UPDATE bridge_delegations
+   SET generation = generation + 1, deadline_left = greatest(deadline_left, $4::interval)
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_input'
+RETURNING *;
+
 -- name: question
 -- Move the question from `result` into a control ($4).
 WITH job AS (

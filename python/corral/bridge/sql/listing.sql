@@ -33,8 +33,9 @@ WITH requests AS (
                      OR error_code LIKE 'm\_%\_token') AND created_at < now() - $12::interval
                  OR state = 'awaiting_task' AND coalesce(next_task_id, task_id) = ANY ($14::text[])
                  OR state <> 'pending' AND greatest(due_at, lease_expires_at) < now() - $12::interval
-                 OR greatest(created_at, (SELECT max(c.created_at) FROM bridge_delegation_controls AS c
-                                           WHERE c.job_id = d.job_id AND c.kind = 'continuation'))
+                 -- The time in the queue and before an answer does not count.
+                 OR state <> 'pending'
+                AND greatest(created_at, prepared_at, task_known_at, reply_pending_at)
                     < now() - $13::interval THEN 'stuck'
                WHEN state <> 'pending' THEN 'running'
                WHEN greatest(due_at, lease_expires_at) < now() - $12::interval

@@ -69,9 +69,15 @@ UPDATE bridge_delegations
 RETURNING state;
 
 -- name: gauges
+-- A job that only waits for an agent's work or question on an older one has no age.
 SELECT state, count(*) AS jobs,
-       extract(epoch FROM statement_timestamp() - min(created_at))::float8 AS oldest_s
-  FROM bridge_delegations WHERE terminal_at IS NULL GROUP BY state;
+       coalesce(extract(epoch FROM statement_timestamp() - min(created_at) FILTER (
+           WHERE state <> 'pending' OR error_code IS NOT NULL OR NOT EXISTS (
+               SELECT FROM bridge_delegations AS older
+                WHERE older.terminal_at IS NULL AND older.room_id = d.room_id AND older.seq < d.seq
+                  AND older.state IN ('awaiting_task', 'awaiting_input')
+                  AND bridge_queues_behind(d, older)))), 0)::float8 AS oldest_s
+  FROM bridge_delegations AS d WHERE terminal_at IS NULL GROUP BY state;
 
 -- name: unresolved
 SELECT state, count(*) AS jobs FROM bridge_delegations

@@ -39,6 +39,7 @@ class AgentPolicy:
     task_timeout_s: float = 600.0
     reconcile: bool = False
     idempotent: bool = False
+    input_wait_timeout_s: float | None = None  # None: that of `Policy`
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +133,11 @@ class JobRun:
     @property
     def job(self) -> Job:
         return self.held.job
+
+    @property
+    def input_wait_timeout_s(self) -> float:
+        own_s = self.agent_policy.input_wait_timeout_s if self.agent_policy else None
+        return own_s or self.policy.input_wait_timeout_s
 
     @property
     def agent_policy(self) -> AgentPolicy | None:

@@ -168,7 +168,7 @@ async def wait_for_input(run: JobRun) -> None:
     if await _was_question_closed(run):  # whatever the agent made of the cancellation
         await run.commit_result(Reason.CANCELED)
         return
-    delay_s = domain.poll_delay_s(run.policy.input_wait_timeout_s - left_s, run.rng)
+    delay_s = domain.poll_delay_s(run.input_wait_timeout_s - left_s, run.rng)
     await run.lease.release(min(max(delay_s, INPUT_POLL_MIN_S), left_s))
     raise Released
 

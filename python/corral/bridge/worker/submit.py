@@ -189,9 +189,19 @@ async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> 
         view,
         question=content.question_text(view) + note,
         files=pack_artifacts(files) if files else None,
-        timeout_s=run.policy.input_wait_timeout_s,
+        timeout_s=run.input_wait_timeout_s,
+        next_turn_s=await _find_next_turn_s(run),
     )
     crashpoint(crashpoints.ASKED)
+
+
+async def _find_next_turn_s(run: JobRun) -> float:
+    """An answer restarts the turn timeout in an agent's card. A shorter task timeout is a total."""
+    if run.agent_policy is None:
+        return 0.0
+    card, task_s = await run.agents.card(run.job.ghost), run.agent_policy.task_timeout_s
+    turn_s = card.turn_timeout_s if isinstance(card, ports.Card) else None
+    return min(turn_s + a2a.TIMEOUT_MARGIN_S, task_s) if turn_s and turn_s <= task_s else 0.0
 
 
 END_REASONS = {

@@ -116,7 +116,7 @@ CODES: Final[Mapping[Kind, str]] = {
         card_not_idempotent card_timeout_mismatch card_version_unlike_setting chat_not_opened
         command_needs_shell device_unsigned eviction_on file_exposed not_serving_here
         redis_too_old replicas_unconfirmed secret_readable sender_not_registered
-        token_in_the_clear url_invalid
+        timeout_mismatch token_in_the_clear url_invalid
     """,
     Kind(reason="It happens in normal use, and work goes on."): """
         clock_jumped egress_denied queue_nearly_full tasks_nearly_full unit_restarting

@@ -7,6 +7,7 @@ from typing import Final
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
 from corral.gateway.domain import Limits
+from corral.gateway.settings import AGENT_TIMEOUT_OF, GatewaySettings
 
 FULL_WARN_SHARE: Final = 0.8
 WAITING_S: Final = 60.0  # warn about a delivery older than this
@@ -76,6 +77,17 @@ def check_tasks(facts: TaskFacts, limits: Limits) -> Iterator[Finding]:
             text = f"a message for {agent} has been unpublished for {seconds:.0f} s"
             hint = "the message is safe; see the redis and service checks"
             yield warning(f"deliveries {agent}", "deliveries_wait", text, hint)
+
+
+def check_timeouts(settings: GatewaySettings) -> Iterator[Finding]:
+    """Warn of each timeout that ends a task before its agent would."""
+    for ours, theirs in AGENT_TIMEOUT_OF.items():
+        ours_s = getattr(settings.limits, ours)
+        for agent, entry in settings.agents.items():
+            if ours_s < (theirs_s := getattr(entry, theirs) or 0):
+                text = f"its {theirs} is {theirs_s:.0f}, but the gateway's {ours} is {ours_s:.0f}"
+                hint = f"remove the gateway's {ours}, or set it to more than {theirs_s:.0f}"
+                yield warning(f"timeouts {agent}", "timeout_mismatch", text, hint)
 
 
 def _check_capacity(check: str, count: int, most: int, what: str) -> Finding:

@@ -26,6 +26,7 @@ from corral.gateway.doctor.checks import (
     check_secret,
     check_service,
     check_tasks,
+    check_timeouts,
 )
 from corral.gateway.doctor.collect_tasks import collect_tasks
 from corral.gateway.redis_connection import Stream, connect, run_command
@@ -46,6 +47,7 @@ async def diagnose(settings: GatewaySettings) -> list[Finding]:
         check_secret(secret) for secret in await asyncio.to_thread(collect_secrets, settings)
     ]
     findings += check_tasks(await collect_tasks(settings), settings.limits)
+    findings += check_timeouts(settings)
     findings += check_service(await collect_service(settings))
     for agent in settings.agents:
         findings += check_redis(await collect_redis(settings.stream(agent)))

@@ -50,7 +50,8 @@ DELETE FROM answers WHERE (agent, outbox_id) IN (
 SELECT coalesce((SELECT max(id) FROM tasks) - (SELECT min(id) FROM tasks) + 1, 0) AS tasks;
 
 -- name: gauge_tasks
-SELECT agent, client, state, count(*) AS tasks, min(created_at_ms) AS oldest_ms
+SELECT agent, client, state, count(*) AS tasks,
+       min((SELECT max(at_ms) FROM messages WHERE task = tasks.id)) AS oldest_ms
 FROM tasks INDEXED BY open_tasks
 WHERE state IN ('submitted', 'working', 'input-required') GROUP BY agent, client, state;
 

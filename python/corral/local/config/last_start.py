@@ -12,6 +12,7 @@ from typing import Any, Final
 from corral.core import files
 from corral.core.errors import ConfigError
 from corral.local.config.accounts import list_accounts
+from corral.local.config.agents import read_preset
 from corral.local.config.description import Description
 from corral.local.config.toml_text import Tables
 from corral.local.stack.bridge import AGENT_NAME as ECHO
@@ -32,8 +33,10 @@ def import_agent(directory: Path) -> OwnAgent | None:
         program = agent.runner["command"][0]
     except (TypeError, LookupError):
         raise ConfigError(f"{path} is damaged", hint="delete it, or name an agent") from None
-    if agent.runner.get("linked_files") == "offer":  # a preset, perhaps from before this setting
-        agent.runner.setdefault("shared_memory", False)
+    if agent.runner.get("linked_files") == "offer":  # a preset, perhaps from before these settings
+        preset = read_preset("claude")  # all presets agree on them
+        for key in ("shared_memory", "turn_timeout_s", "approval_timeout_s"):
+            agent.runner.setdefault(key, preset[key])
     print(f"up: using the saved agent {program!r}; delete {path} to reset it", file=sys.stderr)
     match agent.runner["command"]:  # earlier releases refuse a file with another key
         case [_, "-IS", _, "--url", url, "--model", model, *rest] if agent.is_chat:

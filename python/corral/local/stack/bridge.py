@@ -37,7 +37,7 @@ from corral.local.stack import agent_host
 from corral.local.stack.agent_host import GatewaySide
 from corral.local.stack.gateway import responds
 from corral.local.stack.operator_env import write_exports
-from corral.local.stack.own_agent import TURN_TIMEOUT_S, OwnAgent
+from corral.local.stack.own_agent import OwnAgent
 from corral.programs import NETWORK_FILE
 
 POSTGRES: Final = "postgres"
@@ -159,9 +159,7 @@ class BridgeStack:
         agents = dict({AGENT_NAME: echo} if self.options.agents is None else self.options.agents)
         if self.side is not None:
             for name, entry in self.side.front.agent_entries().items():
-                own = self.side.own_agents.get(name)
-                turn_timeout_s = own.turn_timeout_s if own else TURN_TIMEOUT_S
-                agents[name] = entry | {"task_timeout_s": turn_timeout_s + 60}
+                agents[name] = entry | self.side.front.derive_timeouts(name, self.options.settings)
                 if (limit := self.side.read_prompt_limit(name)) < PROMPT_DEFAULT_BYTES:
                     agents[name] = {**agents[name], "prompt_max_bytes": limit}
         if self.options.a2a:

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 import aiohttp
 
+from corral.core.wire.a2a import TIMEOUT_MARGIN_S
 from corral.cowboy.config import parse_sources
 from corral.local.servers import config_files
 from corral.local.servers.redis import check_socket_path, write_private
@@ -21,6 +22,10 @@ from corral.local.stack.topology import base_environment
 GATEWAY: Final = "gateway"
 CLIENT: Final = "bridge"
 SOURCE: Final = "a2a"
+BRIDGE_TIMEOUT_OF: Final = {
+    "turn_timeout_s": "task_timeout_s",
+    "approval_timeout_s": "input_wait_timeout_s",
+}
 
 
 class Front:
@@ -45,7 +50,9 @@ class Front:
         if not self.token_file.exists():
             write_private(self.token_file, secrets.token_urlsafe(24) + "\n")
         self.config_file = self.folder / "gateway.json"
-        config_files.write(self.config_file, self._config(deployment) | dict(settings or {}))
+        config = self._config(deployment)
+        self._served = config["agents"]
+        config_files.write(self.config_file, config | dict(settings or {}))
 
     def _config(self, deployment: AgentStack) -> dict[str, Any]:
         topology = deployment.topology
@@ -57,6 +64,7 @@ class Front:
                 "password_file": str(file), "source": SOURCE, "description": description,
             }  # fmt: skip
             sources = parse_sources(json.dumps(topology.sources[agent])).sources
+            agents[agent] |= sources[SOURCE].runner.model_dump(include=set(BRIDGE_TIMEOUT_OF))
             if sources[SOURCE].schedule_tool and sources[SOURCE].runner.kind == "acp":
                 agents[agent]["schedule_tool"] = True
             if sources[SOURCE].runner.kind == "acp":
@@ -84,6 +92,15 @@ class Front:
                 "idempotent": True,
             }
             for agent in self.agents
+        }
+
+    def derive_timeouts(self, agent: str, bridge: Mapping[str, Any]) -> dict[str, int]:
+        """Return the agent's timeouts for the bridge, except those that its settings have."""
+        served = self._served[agent]
+        return {
+            derived: served[own] + TIMEOUT_MARGIN_S
+            for own, derived in BRIDGE_TIMEOUT_OF.items()
+            if own in served and derived not in bridge
         }
 
     def service(self) -> Service:

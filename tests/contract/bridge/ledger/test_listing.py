@@ -58,7 +58,7 @@ async def test_attention_has_the_unknown_failed_stuck_and_held(target, sql):
     await admit(target, *alone, mention("running"), mention("behind"))
     for name, reason in ended.items():
         await sql.execute(END, name, TERMINAL_STATE_OF[reason], reason)
-    minutes = {"unclaimed": 2, "overdue": 31, "running": 29, "behind": 29}
+    minutes = {"unclaimed": 2, "overdue": 66, "running": 61, "behind": 720}
     for name, age in (minutes | {"failed-long-ago": 1_500, "unknown-long-ago": 9_000}).items():
         await sql.execute(AGE, name, timedelta(minutes=age))
     for name in ("overdue", "held", "running"):

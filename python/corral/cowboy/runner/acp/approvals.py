@@ -181,6 +181,9 @@ def format_question(
 
 
 def format_duration(seconds: float) -> str:
+    hours, minutes = divmod(round(seconds / 60), 60)
+    if hours >= 2:
+        return f"{hours} hours {minutes} min" if minutes else f"{hours} hours"
     return f"{seconds / 60:.0f} minutes" if seconds >= 120 else f"{seconds:.0f} seconds"
 
 

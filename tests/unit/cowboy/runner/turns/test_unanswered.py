@@ -23,8 +23,9 @@ async def collect_reason(runner, question, **fields):
 
 
 async def test_the_oldest_question_makes_room_once_questions_fill_all_places(runner):
-    await runner.start(processes_max=2)
+    await runner.start(processes_max=2, approval_timeout_s=43_200)
     oldest = await runner.run(ASK)
+    assert b"within 12 hours" in oldest.reply
     newer = await runner.run(ASK, session="second")
     await runner.say("!usage", session="third")
     assert (await runner.answer(oldest, "what?")).approval == oldest.approval
@@ -60,6 +61,7 @@ async def test_the_question_of_an_agent_that_exits_is_closed(runner):
     assert await collect_reason(runner, question) == unanswered.EXITED
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("end", ["timer", "expired at the gateway", "cancel", "no"])
 async def test_the_model_learns_that_an_expiry_was_no_refusal(runner, monkeypatch, end):
     if end == "timer":
