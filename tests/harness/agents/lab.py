@@ -40,6 +40,8 @@ AGENTS = tuple(ACP_COMMANDS)
 MODEL_PORT = 8099  # always free: the namespace is new
 MODEL_URL = f"http://127.0.0.1:{MODEL_PORT}"
 DUMMY_KEY = "dummy-key"
+# Arguments of `env`. With an API key, Claude takes a usage limit for a reason to try again.
+SUBSCRIPTION = ("-u", "ANTHROPIC_API_KEY", f"CLAUDE_CODE_OAUTH_TOKEN={DUMMY_KEY}")
 HIDDEN = ("/tmp", "/run", "/etc/claude-code", "/etc/codex", "/etc/gemini-cli", "/etc/opencode")
 
 ENVIRONMENT = {
@@ -175,6 +177,16 @@ class AgentLab(contextlib.ExitStack):
     def release(self, gate):
         """Let a reply continue past `HOLD{{gate}}`."""
         self._log.with_name(gate).touch()
+
+    @contextlib.contextmanager
+    def usage_limit(self, resets_at):
+        """Refuse every request meanwhile, and name this Unix time. Claude needs `SUBSCRIPTION`."""
+        limit = self._log.with_name("usage-limit")
+        limit.write_text(str(int(resets_at)))
+        try:
+            yield
+        finally:
+            limit.unlink()
 
     def prompts(self, part=""):
         """Return the user messages containing `part` that the model was asked to answer."""

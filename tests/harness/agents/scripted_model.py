@@ -17,7 +17,8 @@ Directives in the newest user message select the response:
 
 In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default reply lists every
 `WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
-DIRECTORY/requests.jsonl.
+DIRECTORY/requests.jsonl. While DIRECTORY/usage-limit holds a reset time, every request gets its
+vendor's response to a subscription that is used up.
 """
 
 import asyncio
@@ -253,6 +254,9 @@ class Handler(BaseHTTPRequestHandler):
         if role == "housekeeping":
             self.respond(Response(["A title"]), body)
             return
+        if (limit := directory / "usage-limit").exists():
+            self.send_usage_limit(int(limit.read_text()))
+            return
         call = tool_call(text, tools) if role == "user" else None
         if call is None and (status := number("HTTP", prompt)):
             message = argument("ERROR", prompt) or "scripted failure"
@@ -282,12 +286,23 @@ class Handler(BaseHTTPRequestHandler):
         if events is chat_events:
             self.wfile.write(b"data: [DONE]\n\n")
 
-    def send_json(self, value, status=200):
-        self.send_head(status, "application/json")
+    def send_usage_limit(self, resets_at):
+        error = {"type": "usage_limit_reached", "plan_type": "plus", "resets_at": resets_at}
+        headers = []
+        if "/messages" in self.path:
+            error = {"type": "rate_limit_error", "message": "scripted limit"}
+            limit = {"status": "rejected", "reset": resets_at, "representative-claim": "five_hour"}
+            headers = [(f"anthropic-ratelimit-unified-{k}", v) for k, v in limit.items()]
+        self.send_json({"type": "error", "error": error}, 429, headers)
+
+    def send_json(self, value, status=200, headers=()):
+        self.send_head(status, "application/json", headers)
         self.wfile.write(json.dumps(value).encode())
 
-    def send_head(self, status, content_type):
+    def send_head(self, status, content_type, headers=()):
         self.send_response(status)
+        for name, value in headers:
+            self.send_header(name, value)
         self.send_header("Content-Type", content_type)
         self.send_header("Connection", "close")
         self.end_headers()
