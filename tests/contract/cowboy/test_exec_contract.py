@@ -106,6 +106,7 @@ async def test_a_programs_credentials_are_kept_out_of_its_text_and_files(house):
 
 
 async def test_a_programs_input_is_unchanged_in_a_group(house):
+    assert (await Chat(house, retry=True).say("echo $CORRAL_RETRY")).content.strip() == b"1"
     reply = await Chat(house, group=True).say("echo $CORRAL_GROUP $CORRAL_SENDER")
     assert reply.content == b"1 ann\n"
 

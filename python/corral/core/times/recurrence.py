@@ -7,7 +7,7 @@ intervals are elapsed time.
 import contextlib
 import functools
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from itertools import islice, pairwise, product
@@ -132,9 +132,9 @@ def find_zone(name: str) -> tzinfo:
         raise RecurrenceError(ZONE_HINT) from None
 
 
-def find_local_zone() -> str:
+def find_local_zone(environment: Mapping[str, str] = os.environ) -> str:
     """Return the IANA name of this machine's time zone, or UTC if it has none."""
-    path = os.environ.get("TZ", "").lstrip(":") or "/etc/localtime"
+    path = environment.get("TZ", "").lstrip(":") or "/etc/localtime"
     name = os.path.realpath(path).rpartition("zoneinfo/")[2] if path.startswith("/") else path
     try:
         find_zone(name)

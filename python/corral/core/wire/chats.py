@@ -18,6 +18,7 @@ class Chat:
     group: bool = False  # several people can write there
     admin: bool = False  # the sender administers the room
     unprompted: bool = False  # a schedule or webhook sent the message
+    retry: bool = False  # an earlier attempt at the message may have done part of its work
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -35,7 +36,7 @@ def from_json(value: object) -> Chat:
     place = value.get("place")
     if not isinstance(place, str) or len(place) > PLACE_MAX_CHARS or not place.isprintable():
         place = ""
-    flags = {name: value.get(name) is True for name in ("group", "admin", "unprompted")}
+    flags = {name: value.get(name) is True for name in ("group", "admin", "unprompted", "retry")}
     return Chat(place, **flags)
 
 

@@ -130,12 +130,14 @@ def run_environment(
     plan: ExecPlan, agent: str, request: PrepareRequest, token: str
 ) -> dict[bytes, bytes]:
     """Return an exec run's environment, except for its directories. Raises `MetadataError`."""
+    chat = chats.decode(request.chat)
     of_turn = {
         b"CORRAL_TURN_ID": request.turn.encode(),
         b"CORRAL_TURN_TIMEOUT_S": f"{plan.turn_timeout_s:g}".encode(),
         b"CORRAL_ENTRY_ID": _encode_text("CORRAL_ENTRY_ID", request.entry),
         b"CORRAL_SENDER": request.sender,
-        b"CORRAL_GROUP": b"1" if chats.decode(request.chat).group else None,
+        b"CORRAL_GROUP": b"1" if chat.group else None,
+        b"CORRAL_RETRY": b"1" if chat.retry else None,
         b"CORRAL_RESUMED": b"1" if request.resumed else b"0",
         b"TRACEPARENT": request.traceparent,
     }

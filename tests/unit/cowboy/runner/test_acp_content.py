@@ -141,6 +141,14 @@ def test_a_model_is_not_sent_files_that_it_would_refuse(tmp_path, body, label, e
     assert (block["type"], block.get("mimeType")) == expected
 
 
+@pytest.mark.parametrize(("prompt", "notes"), [("deploy", 1), ("/compact", 0)])
+def test_a_retry_warns_of_work_that_may_be_done(tmp_path, prompt, notes):
+    request = replace(prepare_request("t"), prompt=prompt.encode(), chat=b'{"retry":true}')
+    *before, last = [block["text"] for block in prompt_blocks(request, {}, tmp_path)]
+    assert last == prompt
+    assert sum("may already be done" in text for text in before) == notes
+
+
 def test_the_guide_lists_exactly_the_words_that_approve_and_deny():
     guide = (ROOT / "docs/how-to/connect-agent.md").read_text()
     for meaning, words in (("Approves", decisions.YES), ("Denies", decisions.NO)):

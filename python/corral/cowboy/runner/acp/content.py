@@ -48,6 +48,10 @@ _DEFAULT_VOICE = VoicePlan()
 _TOOL_FIELDS = ("name", "title", "kind", "rawInput", "content", "locations")
 _SLASH_COMMAND = re.compile(rb"\s*/[\w:.-]+(\s|\Z)")
 _SENDER_NOTE = "Note from the chat client: this is a group chat. The next message is from {}."
+_RETRY_NOTE = (
+    "Note from the chat client: an earlier attempt at the next message did not finish. Part of "
+    "the work may already be done, so check before you repeat a step."
+)
 _RESUMED = "An earlier attempt at this message was interrupted. Part of it may already be done."
 
 
@@ -59,7 +63,10 @@ def prompt_blocks(
 ) -> list[dict[str, object]]:
     """Build the prompt. Attached files are also written to `directory`. Raises `OSError`."""
     texts = [request.prompt.decode(errors="replace"), _RESUMED if request.resumed else ""]
-    if request.sender and chats.decode(request.chat).group and not is_slash_command(request.prompt):
+    chat = chats.decode(request.chat)
+    if chat.retry and not is_slash_command(request.prompt):
+        texts.insert(0, _RETRY_NOTE)
+    if request.sender and chat.group and not is_slash_command(request.prompt):
         sender = " ".join(request.sender.decode(errors="replace").split())
         texts.insert(0, _SENDER_NOTE.format(sender))
     blocks: list[dict[str, object]] = [{"type": "text", "text": t} for t in texts if t.strip()]

@@ -46,6 +46,7 @@ from corral.cowboy.runner.acp.process import AgentProcess
 from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool, split_context
 from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
+from corral.cowboy.runner.acp.slash_commands import SlashCommands
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces import workspace
@@ -139,6 +140,8 @@ class Conversation:
         self._agent_name = ""
         self._gemini = gemini.Translator()
         self._last_chunk: dict[str, Any] = {}
+        self._signs = errors.ErrorSigns()
+        self._commands = SlashCommands()
         self._follow_up: PrepareRequest | None = None
         self._instructed = plan.linked_files != "offer"
         self._mcp_servers: list[dict[str, object]] = []
@@ -256,7 +259,7 @@ class Conversation:
         """An answer need not describe its chat again. It inherits no admin's rank."""
         if request.chat is None and request.approval is not None:
             return replace(request, chat=self._chat.encode().encode())
-        self._chat = replace(chats.decode(request.chat), admin=False)
+        self._chat = replace(chats.decode(request.chat), admin=False, retry=False)
         return request
 
     def _new_transcript(self) -> Transcript:
@@ -352,6 +355,7 @@ class Conversation:
             return "end_turn"
         if self._plan.late_output and self._record is not None and not self.late.enabled:
             self.late.start(Background(self._record), self._agent_name, request)
+        await self._commands.wait_for_list(order.text)
         await self.late.wait_until_silent()
         if self._cancelled and self.late.enabled:
             return "cancelled"
@@ -392,6 +396,9 @@ class Conversation:
     async def _send_prompt(self, request: PrepareRequest) -> str:
         self.workplace.provenance.set_working(working=True)
         self._settings.start_spending(request)
+        self._signs = errors.ErrorSigns(self._variables.get("TZ", ""))
+        text = self._commands.escape_sentence(request.prompt, self._agent_name)
+        request = replace(request, prompt=text)
         blocks = prompt_blocks(
             request, self._prompt_capabilities, self._attachments, self._plan.voice
         )
@@ -421,11 +428,12 @@ class Conversation:
 
     def _check_codex_error(self) -> None:
         """Codex reports a model's error as a last chunk without an id, and a clean stop."""
-        text, is_own = self._last_text(), "messageId" not in self._last_chunk
-        if self._agent_name != CODEX or not is_own or not text.startswith(_CODEX_ERRORS):
+        text = "" if "messageId" in self._last_chunk else self._last_text()
+        has_failed = self._signs.has_failed or text.startswith(_CODEX_ERRORS)
+        if self._agent_name != CODEX or not has_failed:
             return
         self.transcript.remove_ending(text)
-        cause = errors.describe_cause(text, CODEX) or _describe_failure("session/prompt")
+        cause = self._signs.describe(text, None, CODEX) or _describe_failure("session/prompt")
         raise AgentError(RunOutcome.AGENT_ERROR, cause, text)
 
     async def _send_cancel(self) -> None:
@@ -517,8 +525,8 @@ class Conversation:
                 raise LoginRequiredError(outcome, cause, diagnosis) from error
             kind = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
             text = f"{error.code} {error} {error.data or ''}"
-            cause = errors.describe_cause(text, self._agent_name) or _describe_failure(method)
-            raise kind(outcome, cause, diagnosis) from error
+            known = self._signs.describe(text, error.data, self._agent_name)
+            raise kind(outcome, known or _describe_failure(method), diagnosis) from error
 
     # ------------------------------------------------------------ messages from the agent
 
@@ -529,7 +537,11 @@ class Conversation:
                 if self._agent_name == gemini.NAME:
                     update = self._gemini.translate_update(update)
                 kind, ours = str(update.get("sessionUpdate")), its == self._session_id
-                if ours and kind in ("current_mode_update", "config_option_update"):
+                if ours:
+                    self._signs.update(update)
+                if kind == "available_commands_update":  # it may precede the session's id
+                    self._commands.update(update.get("availableCommands"))
+                elif ours and kind in ("current_mode_update", "config_option_update"):
                     self._settings.selectors.apply(update)
                 elif ours and kind == "usage_update":
                     session.add_usage(self._settings.usage, update, resets=self._resets_cost)

@@ -1,0 +1,62 @@
+"""Tell an agent's command from a sentence that starts with one, such as "/logout returns 500".
+
+An agent runs such a command, and drops the words that follow it.
+"""
+
+import asyncio
+import contextlib
+import re
+
+from corral.cowboy.runner.acp.shapes import as_list, as_object
+
+LIST_WAIT_S = 2.0
+PREFIX = b"Message: "  # in the same block: Codex looks at the first one, and Claude at the last
+
+_WITH_WORDS = re.compile(r"\s*/\s*(\S+)\s+\S")
+# These agents also list commands without an `input` that do take one, such as a person's own.
+_OMITS_INPUT = re.compile("claude|gemini|opencode", re.IGNORECASE)
+_KNOWN_WITHOUT_INPUT = re.compile(
+    "about|compact|context|cost|heapdump|help|init|insights|login|logout|reload-skills|skills"
+    "|status|usage"
+)
+
+
+class SlashCommands:
+    """The commands that one agent process has listed."""
+
+    def __init__(self) -> None:
+        self._has_input: dict[str, bool] = {}
+        self._listed = asyncio.Event()
+
+    def update(self, listed: object) -> None:
+        commands = map(as_object, as_list(listed))
+        self._has_input = {str(c.get("name")).lower(): c.get("input") is not None for c in commands}
+        self._listed.set()
+
+    async def wait_for_list(self, prompt: bytes) -> None:
+        """An agent lists its commands shortly after a session opens, or never."""
+        if _find_name(prompt):
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._listed.wait(), LIST_WAIT_S)
+            self._listed.set()
+
+    def escape_sentence(self, prompt: bytes, agent_name: str) -> bytes:
+        name = _find_name(prompt)
+        if name is None or self._takes_words(name, agent_name):
+            return prompt
+        return PREFIX + prompt
+
+    def _takes_words(self, name: str, agent_name: str) -> bool:
+        if self._has_input.get(name):
+            return True
+        if _KNOWN_WITHOUT_INPUT.fullmatch(name):
+            return False
+        if name in self._has_input:
+            is_codex_skill = name.startswith("$")
+            return is_codex_skill or _OMITS_INPUT.search(agent_name) is not None
+        return not self._has_input
+
+
+def _find_name(prompt: bytes) -> str | None:
+    match = _WITH_WORDS.match(prompt.decode(errors="replace"))
+    return match[1].lower() if match else None

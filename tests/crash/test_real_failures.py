@@ -1,0 +1,68 @@
+"""The real Claude and Codex adapters' failures are reported as what they are."""
+
+import contextlib
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from corral.core.wire.usage_limits import find_reset
+from tests.contract.agents import Chat, house_with
+from tests.crash.test_real_agents import PRESETS, share_channels
+from tests.harness.agents.lab import ACP_COMMANDS, SUBSCRIPTION, AgentLab, write
+
+ZONE = "Asia/Kolkata"
+
+
+@contextlib.asynccontextmanager
+async def open_chat(lab, agent):
+    command = lab.command("env", *SUBSCRIPTION, f"TZ={ZONE}", *ACP_COMMANDS[agent])
+    runner = PRESETS[agent].runner.model_dump() | {"command": command, "environment": {"TZ": ZONE}}
+    async with house_with(runner) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        yield Chat(house)
+
+
+@pytest.fixture
+def lab():
+    with AgentLab() as started:
+        with (started.home / ".codex/config.toml").open("a") as config:
+            for kind in ("request", "stream"):
+                config.write(f"model_providers.scripted.{kind}_max_retries = 0\n")
+        yield started
+
+
+@pytest.mark.parametrize("agent", ["claude", "codex"])
+async def test_a_usage_limit_is_reported_with_its_reset_time(lab, agent):
+    async with open_chat(lab, agent) as chat:
+        for hours in (120, 2):  # in a new process, and then in one that has answered
+            reset = datetime.now(UTC).replace(second=20, microsecond=0) + timedelta(hours=hours)
+            with lab.usage_limit(reset.timestamp()):
+                notice = (await chat.say("go")).content.decode()
+            assert find_reset(notice) == reset + timedelta(seconds=40), notice
+            assert "credit" not in notice
+            assert b"back" in (await chat.say("SAY{{back}}")).content
+
+
+async def test_codexs_server_and_model_errors_are_failures(lab):
+    async with open_chat(lab, "codex") as chat:
+        for text, cause in {
+            "HTTP500": b"overloaded or failing",
+            "HTTP400 ERROR{{The 'x' model is not supported}}": b"choose another with !model",
+        }.items():
+            failed = await chat.say(text)
+            assert failed.outcome == "agent_error"
+            assert cause in failed.content
+        assert (await chat.say("SAY{{unexpected status 500}}")).outcome == "completed"
+
+
+@pytest.mark.parametrize(("agent", "command"), [("claude", "/context"), ("codex", "/status")])
+async def test_a_sentence_that_starts_with_a_command_reaches_the_model(lab, agent, command):
+    login = lab.home / ".codex/auth.json"
+    write(login, {"OPENAI_API_KEY": "personal"})
+    async with open_chat(lab, agent) as chat:
+        for name in ("/healthz", "/logout", command):
+            await chat.say(f"{name} returns 500, fix it")
+            assert lab.prompts(f"{name} returns 500, fix it")
+        assert b"Model" in (await chat.say(command)).content
+    assert login.exists()

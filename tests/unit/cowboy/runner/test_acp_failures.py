@@ -1,0 +1,67 @@
+"""Usage limits, error codes, and sentences that start like a command."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from corral.cowboy.runner.acp.errors import ErrorSigns
+from corral.cowboy.runner.acp.reset_times import read_reset
+from corral.cowboy.runner.acp.slash_commands import SlashCommands
+
+NOW = datetime(2026, 12, 28, 12, 0, 30, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("epoch_s", "words", "expected"),
+    [
+        (NOW.timestamp() + 3600, "resets 9am (UTC)", "2026-12-28 13:01"),
+        (None, "resets 3pm (Europe/Berlin)", "2026-12-28 14:01"),
+        (1e30, "resets 12am (America/Port-au-Prince)", "2026-12-29 05:01"),
+        ("x", "resets Jan 1, 2027, 8:36am (UTC)", "2027-01-01 08:37"),
+        (None, "resets Jan 2 at 8am (UTC)", "2027-01-02 08:01"),
+        (None, "or try again at 10:16 PM.", "2026-12-28 13:17"),
+        (None, "Try again at 9:00 PM.", "2026-12-28 12:01"),
+        (None, "try again at Jan 1st, 2027 8:36 AM.", "2026-12-31 23:37"),
+        (None, "resets Feb 31, 9am", None),
+        (None, "resets 9am (Mars/Olympus)", None),
+        (5, "try again later", None),
+    ],
+)
+def test_the_reset_time_is_read_in_the_agents_zone(epoch_s, words, expected):
+    reset = read_reset(epoch_s, words, "Asia/Tokyo", NOW)
+    assert (reset and f"{reset:%F %R}") == expected
+
+
+@pytest.mark.parametrize(
+    ("words", "data", "cause"),
+    [
+        ("Buy credits", {"codexErrorInfo": "usageLimitExceeded"}, "usage limit"),
+        ("Quota exceeded.", {"codexErrorInfo": "usageLimitExceeded"}, "out of credit"),
+        ("weekly limit, resets 3pm (UTC)", {"errorKind": "rate_limit"}, "weekly usage limit"),
+        ("See billing", {"errorKind": "authentication_failed"}, "ANTHROPIC_API_KEY"),
+        ("Prompt is too long", {"errorKind": {"new": 1}}, "/compact"),
+        ("You've hit your usage limit. Purchase more credits", None, "usage limit"),
+    ],
+)
+def test_a_code_counts_before_the_wording(words, data, cause):
+    assert cause in ErrorSigns().describe(words, data, "claude")
+
+
+@pytest.mark.parametrize(
+    ("agent", "text", "is_command"),
+    [
+        ("codex", "/logout ", True),
+        ("codex", "/logout returns 500, fix it", False),
+        ("claude", " /LOGOUT\nreturns 500", False),
+        ("other", "/wipe is slow", False),
+        ("claude", "/wipe the cache", True),
+        ("claude", "/healthz is slow", False),
+        ("other", "/compact keep the plan", True),
+    ],
+)
+def test_only_a_command_that_takes_words_runs_with_them(agent, text, is_command):
+    commands = SlashCommands()
+    commands.update([{"name": "wipe"}, {"name": "compact", "input": {"hint": "focus"}}, None])
+    sent = commands.escape_sentence(text.encode(), agent).decode()
+    assert sent.endswith(text)
+    assert sent.lstrip().startswith("/") == is_command
