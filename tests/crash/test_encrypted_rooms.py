@@ -81,6 +81,23 @@ async def test_direct_conversation_with_a_file_each_way(stack, alice, room):
     await stack.idle()
 
 
+@pytest.mark.parametrize("point", [bridge.SCHEDULE_DUE, bridge.INTAKE, bridge.SCHEDULE_WRITTEN])
+async def test_a_timed_retry_runs_once_after_a_kill(stack, alice, room, point):
+    text = f"fail {secret_text()}"
+    await only_reply(stack, alice, room, await alice.say(room, text))
+    command = await say_with_new_key(alice, room, "!retry in 3 days")
+    assert "will run again" in await only_reply(stack, alice, room, command)
+    async with stack.killed_at(point):
+        due = "UPDATE bridge_schedules SET next_at = now(), wake_at = now() WHERE event_id = $1"
+        await stack.value(due, command)
+    await alice.until(lambda: len(alice.replies(room, command)) == 2, "the retry's result")
+    await stack.until("SELECT state = 'ended' FROM bridge_schedules WHERE event_id = $1", command)
+    await stack.idle()
+    # A kill during the call leaves its outcome unknown, and then the agent may not have it.
+    is_unknown = "unknown" in shown(alice.replies(room, command)[1])["body"]
+    assert stack.agent.starts(text) in ((1, 2) if is_unknown else (2,))
+
+
 @pytest.mark.suite("ci")
 async def test_group_conversation_with_a_file_each_way(stack, alice):
     async with stack.member("bob") as bob:

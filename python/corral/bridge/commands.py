@@ -129,7 +129,9 @@ CANCEL: Final = RoomCommand(
     pattern=f"{CANCEL_PATTERN}.*",
 )
 RETRY: Final = RoomCommand(
-    "!retry", "`!retry`: run your request again after a failure or an unknown outcome"
+    "!retry",
+    "`!retry`, `!retry at 15:00`: run your request again after a failure or an unknown outcome",
+    pattern=r"!retry(\s.*)?",
 )
 SCHEDULE: Final = RoomCommand(
     "!schedule",

@@ -82,7 +82,7 @@ class Mention:
     needs_mention: bool = False  # it has none, and somebody else may have written since a question
     addressed: bool = True  # False: it is meant for the agent only if it answers a question
     interrupts: str | None = None  # the request that it cancels before it runs
-    time_zone: str | None = None  # from the sender's profile; read only for `!schedule`
+    time_zone: str | None = None  # from the sender's profile; read only for a new schedule
 
     @property
     def prompt(self) -> str:

@@ -34,6 +34,7 @@ from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.intake.room_notices import RoomNotices
+from corral.bridge.intake.timed_retries import admit_retry
 from corral.bridge.ledger import conversations, declared
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import (
@@ -357,12 +358,15 @@ class Bridge:
         async with webhooks.listen():
             yield [webhooks.run]
 
-    def _build_scheduler(self, notices: RoomNotices) -> list[Loop]:
+    def _build_scheduler(
+        self, notices: RoomNotices, addressing: Addressing, admission: LedgerAdmission
+    ) -> list[Loop]:
         """Schedules run in the process that accepts transactions."""
         settings, ledger, active = self.settings, notices.ledger, self.replica.active
         resolve = functools.partial(resolve_room, notices.client, notices.directory)
         schedules = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
-        scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set)
+        retry = functools.partial(admit_retry, addressing, admission)
+        scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set, retry)
         return [lambda: schedules.run(active), lambda: scheduler.run(active, schedules.current)]
 
     def _build_watchers(self, notices: RoomNotices, intake: server.Intake) -> list[Loop]:
@@ -410,6 +414,7 @@ class Bridge:
         notices = RoomNotices(ledger, rooms, directory, policy, profiles)
         notices.order_per_conversation = settings.order == "conversation"
         lookups = Lookups(rooms, directory, store)
+        addressing = Addressing(self._users, policy, settings.room_rules(), store, lookups)
         joining: InviteHandler = InviteHandler(
             rooms,
             policy,
@@ -428,7 +433,7 @@ class Bridge:
             invited=joining.enqueue,
             accepting=self.replica.active.is_set,
             powerful=_make_power_check(rooms, settings.cancel_power_level),
-            addressing=Addressing(self._users, policy, settings.room_rules(), store, lookups),
+            addressing=addressing,
             noticed=notices.wake.set,
             encrypted=self._encryption.queue if self._encryption else None,
             loops=LoopBreaker(self._users.own, settings.loop_turns, settings.loop_gap_s),
@@ -440,7 +445,8 @@ class Bridge:
             loops += self._build_account_intake(ledger, intake, joining)
         else:
             loops += self._build_catch_up(rooms, intake, joining)
-        loops += self._build_scheduler(notices) + self._build_watchers(notices, intake)
+        loops += self._build_scheduler(notices, addressing, admission)
+        loops += self._build_watchers(notices, intake)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
         return intake, loops

@@ -55,12 +55,15 @@ class Addressing:
         for event in received:
             if isinstance(event, dict) and "state_key" in event:
                 self.lookups.directory.observe(event)
-        lookups = self.lookups.for_transaction()
-        ghosts = self.users.ghosts
-        batch = Batch(ghosts, self.policy, self.rules, self.store, lookups, received, now_s)
+        batch = self.start_batch(received, now_s)
         for item in classified:
             batch.results += await _resolve_item(batch, item)
         return tuple(batch.results)
+
+    def start_batch(self, received: Sequence[Any], now_s: float) -> Batch:
+        lookups = self.lookups.for_transaction()
+        ghosts = self.users.ghosts
+        return Batch(ghosts, self.policy, self.rules, self.store, lookups, received, now_s)
 
     async def select_undelivered(self, found: Sequence[Any]) -> list[Any]:
         """Keep only the events that no transaction contained: the others are already handled."""

@@ -109,7 +109,8 @@ async def _replace_schedules(
     """The ledger replaces the message's schedules. The new text runs as no other command."""
     renewed: dict[str, Mention] = {}
     refusals: list[Classified] = []
-    if commands.SCHEDULE.matches(mentions.find(message.content, message.body, batch.ghosts).text):
+    text = mentions.find(message.content, message.body, batch.ghosts).text
+    if commands.find_command(text) in (commands.SCHEDULE, commands.RETRY):
         for item in await _resolve_version(batch, edited, message):
             if isinstance(item, RoomNotice) and item.command:
                 renewed[item.ghost] = item.command

@@ -11,6 +11,7 @@
 """
 
 from dataclasses import replace
+from typing import Any
 
 from corral.bridge import commands
 from corral.bridge.domain import Reason
@@ -23,7 +24,7 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import access, intents, prompts, recipients, retries
+from corral.bridge.intake import access, intents, prompts, recipients, retries, visibility
 from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.intents import Answer, Command, Request, Stop
 from corral.bridge.intake.recipients import Recipient, Via
@@ -124,8 +125,18 @@ async def _resolve_retry(
         return verdict
     is_named = command.text != facts.event["content"].get("body", "").strip()
     job = await batch.store.retry_target(command, command.ghost if is_named else None)
+    request = await repeat_job(batch, command, job, visibility.sent_ms(facts.event))
+    if isinstance(request, Refusal) or not is_creation(command.text):
+        return request
+    request.text = command.text
+    request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)
+    return replace(RoomNotice.in_reply(NoticeKind.SCHEDULE, request), command=request)
+
+
+async def repeat_job(batch: Batch, command: Mention, job: Any, asked_ms: int) -> Mention | Refusal:
+    """Return the request that repeats `job`, if its messages can be read and may run now."""
     parts = []
-    for original in await retries.read_messages(batch, facts, job) if job else ():
+    for original in await retries.read_messages(batch, command, job, asked_ms) if job else ():
         part = await _compose_again(batch, original, job["ghost"])
         if not isinstance(part, Mention):
             reason = part.reason if isinstance(part, Refusal) else Reason.NOTHING_TO_RETRY

@@ -154,6 +154,8 @@ async def add_conversation(
         request.context_key = await prompt.choose_context(links)
     if isinstance(intent, Command) or _is_bare(intent):
         return
+    if request.text.startswith("/") and len(request.text.split()) == 1:
+        return  # with further words, an agent's command would be an ordinary prompt
     if batch.rules.history_messages.get(request.ghost) and not await _will_merge(batch, request):
         await prompt.add_history(batch.policy)
 

@@ -6,16 +6,16 @@ from typing import Any
 
 from corral.bridge import commands, keywords
 from corral.bridge.incoming import Mention
-from corral.bridge.intake import events, mentions, visibility
+from corral.bridge.intake import events, mentions
 from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.visibility import Reader
 from corral.bridge.matrix.fields import as_dict
 
 
-async def read_messages(batch: Batch, retry: Facts, job: Any) -> list[Facts]:
+async def read_messages(batch: Batch, command: Mention, job: Any, asked_ms: int) -> list[Facts]:
     """Return the job's messages as they are now. If one is missing, none: never run a part."""
-    asker = replace(retry.message.to(job["ghost"], ""), room_id=job["room_id"])
-    reader = Reader(batch.lookups, asker, visibility.sent_ms(retry.event), False)
+    asker = replace(command, ghost=job["ghost"], room_id=job["room_id"])
+    reader = Reader(batch.lookups, asker, asked_ms, False)
     found = []
     for event_id in job["events"]:
         original = await reader.fetch(event_id)
@@ -26,10 +26,11 @@ async def read_messages(batch: Batch, retry: Facts, job: Any) -> list[Facts]:
         current = original | {"content": content, "room_id": job["room_id"]}
         message = events.parse_message(current, asker.position)
         _, text = keywords.split_new(mentions.find(content, message.body, batch.ghosts).text)
-        command = commands.find_command(text)
-        if (command and not command.for_agent) or keywords.is_stop(text):
+        named = commands.find_command(text)
+        if (named and not named.for_agent) or keywords.is_stop(text):
             return []  # it was edited into a command
-        found.append(await batch.gather_facts(current, message, text, asker.ghost))
+        facts = await batch.gather_facts(current, message, text, asker.ghost)
+        found.append(replace(facts, age_s=0.0))  # only the command can be too old
     return found
 
 

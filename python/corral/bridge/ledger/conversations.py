@@ -12,7 +12,7 @@ from corral.bridge.domain import RETRYABLE, ScheduleLimits
 from corral.bridge.incoming import Edit, Mention, NoticeKind, RoomNotice, pack_attachments
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.schedules import commands, edits, store
+from corral.bridge.schedules import commands, edits, retries, store
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
 
@@ -85,11 +85,15 @@ class Conversations:
     async def latest_turn(self, room_id: str, ghost: str, anchor: str | None) -> Any:
         return await self._ledger.fetchrow(SQL["latest_turn"], room_id, ghost, anchor)
 
-    async def retry_target(self, command: Mention, ghost: str | None) -> Any:
+    async def retry_target(
+        self, command: Mention, ghost: str | None, job_id: str | None = None
+    ) -> Any:
         """Return the job that a `!retry` refers to, with the ids of its messages."""
         source = command.event_id, command.sender, command.room_id
         anchor = command.reply_to or command.thread_root
-        return await self._ledger.fetchrow(SQL["retry_target"], *source, RETRYABLE, ghost, anchor)
+        return await self._ledger.fetchrow(
+            SQL["retry_target"], *source, RETRYABLE, ghost, anchor, job_id
+        )
 
     async def knows_room(self, room_id: str) -> bool:
         return bool(await self._ledger.fetchval(SQL["knows_room"], room_id))
@@ -149,6 +153,7 @@ async def _end_conversation(
     rename = key, notice.ghost, add_branch(key, notice.notice_id)
     await connection.execute(SQL["retire_jobs"], *rename, _list_later_jobs(plan, notice))
     await connection.execute(SQL["retire_context"], *rename)
+    await retries.end_with_conversation(connection, key, notice.ghost)
 
 
 def _list_later_jobs(plan: Plan, notice: RoomNotice) -> list[str]:
@@ -167,6 +172,8 @@ async def _apply(
         await commands.apply_command(
             connection, notice.notice_id, notice.command, limits, by_power=notice.by_power
         )
+    elif notice.kind == NoticeKind.NOTHING_TO_CANCEL:
+        await retries.cancel_retries(connection, notice)
     elif notice.kind == NoticeKind.NEW:
         await _end_conversation(connection, notice.context_key or notice.room_id, notice, plan)
     elif notice.kind == NoticeKind.GUEST:

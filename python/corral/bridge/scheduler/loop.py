@@ -7,9 +7,10 @@ made outside the transaction, and are dropped if their schedule has changed mean
 import asyncio
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Final
 
 from corral.bridge import crashpoints, periodic, projects
@@ -41,13 +42,22 @@ _log = logs.get("bridge.schedules")
 
 
 class Scheduler:
-    """`noticed` is called after a room notice is committed. Several schedulers may run at once."""
+    """`noticed` is called after a room notice is committed. Several schedulers may run at once.
+
+    `admit_retry` stores the job of a `!retry at TIME`, in a transaction of its own.
+    """
 
     def __init__(
-        self, ledger: Ledger, limits: Limits, metrics: Metrics, noticed: Callable[[], None]
+        self,
+        ledger: Ledger,
+        limits: Limits,
+        metrics: Metrics,
+        noticed: Callable[[], None],
+        admit_retry: Callable[[Schedule], Awaitable[bool]] | None = None,
     ) -> None:
         self._ledger, self._noticed = ledger, noticed
         self._limits = limits
+        self._admit_retry = admit_retry
         self._upkeep_at_s = 0.0
         self._wake = asyncio.Event()
         self._stored = metrics.gauge("schedules", "Schedules, by state", ["state"])
@@ -83,6 +93,8 @@ class Scheduler:
         now = rows[0]["now"]
         steps = await asyncio.to_thread(self._plan_steps, rows)  # a long outage has many instants
         crashpoint(crashpoints.SCHEDULE_DUE)
+        retries = [step for step in steps if step.run_at and step.before.retry_job]
+        await asyncio.gather(*map(self._start_retry, retries))
         async with self._ledger.connection() as connection, connection.transaction():
             steps, verdicts = await self._admit(connection, steps)
             rows = [_build_row(step, now) for step in steps]
@@ -112,6 +124,13 @@ class Scheduler:
                 step = Step(schedule, paused)
             steps.append(step)
         return steps
+
+    async def _start_retry(self, step: Step) -> None:
+        """The job's claim ends the schedule. After a refusal, the step does."""
+        admit = self._admit_retry
+        if admit is None or not await periodic.run_and_log_errors(partial(admit, step.before)):
+            step.after = step.before  # it stays due
+        step.run_at = None
 
     async def _admit(
         self, connection: Connection, steps: list[Step]

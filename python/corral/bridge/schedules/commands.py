@@ -1,22 +1,23 @@
-"""Apply `!schedule`, `!schedules` and `!unschedule` in the transaction that admits them."""
+"""Apply `!schedule`, `!schedules`, `!unschedule` and `!retry at` in the admitting transaction."""
 
 import asyncio
 import re
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from corral.bridge.connection import Connection
 from corral.bridge.domain import ScheduleLimits
 from corral.bridge.incoming import Mention
-from corral.bridge.schedules import store, texts
+from corral.bridge.schedules import retries, store, texts
 from corral.bridge.schedules.budget_warning import warn_of_budget
 from corral.bridge.schedules.schedule import Schedule, Source, StopReason
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
-from corral.core.times.recurrence import AHEAD_MAX, RecurrenceError, parse_when
+from corral.core.times.recurrence import AHEAD_MAX, FORMS, RecurrenceError, parse_when, parse_whole
 from corral.core.wire.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 
 COMMAND: Final = re.compile(r"!(schedules|schedule|unschedule)(?:\s+|\Z)", re.IGNORECASE)
+_TIMED_RETRY: Final = re.compile(r"!retry\s+\S", re.IGNORECASE)
 _VERB: Final = re.compile(r"(?:(pause|resume|quiet|list|help)(?:\s+|\Z))?", re.IGNORECASE)
 
 
@@ -35,7 +36,7 @@ async def apply_command(
 
 def is_creation(text: str) -> bool:
     if not COMMAND.match(text):
-        return False
+        return _TIMED_RETRY.match(text) is not None
     name, verb, argument = _split_command(text)
     return name == "schedule" and verb in ("", "quiet") and bool(argument)
 
@@ -53,6 +54,8 @@ async def run_command(
     connection: Connection, command: Mention, limits: ScheduleLimits, *, by_power: bool = False
 ) -> str:
     """Return the reply. `by_power`: the sender is an admin of the room."""
+    if command.retry_of:
+        return await _schedule_retry(connection, command, command.retry_of, limits)
     name, verb, argument = _split_command(command.text)
     try:
         if name == "unschedule":
@@ -89,22 +92,48 @@ async def _create(
         raise ScheduleError("several agents are here, so mention one before `!schedule`")
     if command.attachments:
         raise ScheduleError("a schedule cannot keep files")
-    # "In 20 minutes" counts from when it was written, even if the bridge was down then.
-    age_s = min(max(command.age_s or 0, 0), AHEAD_MAX.total_seconds())  # another server's claim
-    written_at = await connection.fetchval(SQL["now"]) - timedelta(seconds=age_s)
+    written_at = await _read_written_time(connection, command)
     recurrence, first_at, prompt = await asyncio.to_thread(
         parse_when, text, written_at, command.time_zone or limits.time_zone
     )
     quoted = f"{prompt}\n\n{command.quote}"
     if prompt and len(quoted.encode()) <= SCHEDULE_PROMPT_MAX_BYTES:
         prompt = quoted
-    by = Requester(
-        Source.COMMAND, command.event_id, command.room_id, command.ghost, command.sender,
-        command.thread_root, command.context_key, command.plain,
-    )  # fmt: skip
+    by = _make_requester(command)
     timing = recurrence, first_at
     created = await store.create_schedule(connection, by, timing, prompt, limits, quiet=quiet)
     return texts.format_created(created) + await warn_of_budget(connection, created, limits.budgets)
+
+
+async def _schedule_retry(
+    connection: Connection, command: Mention, job_id: str, limits: ScheduleLimits
+) -> str:
+    when = command.text.split(maxsplit=1)[1].rstrip("`. ")
+    written_at = await _read_written_time(connection, command)
+    zone = command.time_zone or limits.time_zone
+    by = _make_requester(command)
+    try:
+        timing = await asyncio.to_thread(parse_whole, when, written_at, zone)
+        return await retries.create_retry(connection, by, job_id, timing, limits)
+    except RecurrenceError as error:
+        problem = str(error).replace(FORMS, retries.FORMS)
+        return f"Not scheduled: {problem}. `!retry` alone runs it now."
+    except ScheduleError as error:
+        return f"Not scheduled: {error}."
+
+
+async def _read_written_time(connection: Connection, command: Mention) -> datetime:
+    """A delay counts from when it was written, even if the bridge was down then."""
+    age_s = min(max(command.age_s or 0, 0), AHEAD_MAX.total_seconds())  # another server's claim
+    now: datetime = await connection.fetchval(SQL["now"])
+    return now - timedelta(seconds=age_s)
+
+
+def _make_requester(command: Mention) -> Requester:
+    return Requester(
+        Source.COMMAND, command.event_id, command.room_id, command.ghost, command.sender,
+        command.thread_root, command.context_key, command.plain,
+    )  # fmt: skip
 
 
 async def _remove(connection: Connection, command: Mention, argument: str) -> str:

@@ -73,6 +73,8 @@ class Schedule:
     skips: int = 0
     last_reason: str | None = None
     paused_by: str | None = None
+    event_id: str | None = None
+    retry_job: str | None = None  # it repeats this job, and `prompt` is only a label
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Schedule":

@@ -64,22 +64,25 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
 -- name: retry_target
 -- The job that `!retry` ($1) of sender $2 in room $3 means: the latest retryable one, by default
 -- one with a reason in $4, of agent $5 if that is set, preferring one that the event $6 belongs to. `events` are its messages.
+-- A timed retry names its job in $7. That job stays eligible until a day after the schedule's end.
 SELECT d.job_id, d.ghost, first.room_id,
        first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
                                 WHERE merged_into = first.job_id ORDER BY seq) AS events
   FROM bridge_delegations AS d
   JOIN bridge_delegations AS first ON first.job_id = coalesce(d.retry_of, d.job_id)
- WHERE d.sender = $2 AND coalesce(d.moved_to, d.room_id) = $3
+  LEFT JOIN bridge_schedules AS timed ON timed.retry_job = d.job_id
+ WHERE d.sender = $2 AND coalesce(d.job_id = $7, coalesce(d.moved_to, d.room_id) = $3)
    AND d.origin = 'message' AND d.ghost = coalesce($5, d.ghost)
    AND coalesce(d.retryable, d.reason = ANY ($4::text[]))
    -- After a failure people often ask again. Then only a reply to it means the failed request.
-   AND (d.retryable IS NULL OR d.retried_by IS NOT NULL
+   AND (d.retryable IS NULL OR d.retried_by IS NOT NULL OR timed.state <> 'ended'
         OR $6 IN (d.event_id, d.primary_event_id, d.edit_event_id)
         OR NOT EXISTS (SELECT FROM bridge_delegations AS later
                         WHERE later.seq > d.seq AND later.attempts > 0 AND later.origin = 'message'
                           AND (later.room_id, later.ghost, later.sender) = ($3, d.ghost, $2)
                           AND later.thread_root IS NOT DISTINCT FROM d.thread_root))
-   AND first.created_at > statement_timestamp() - interval '24 hours'
+   AND (d.terminal_at IS NULL OR timed.state <> 'ended'
+        OR greatest(d.terminal_at, timed.stopped_at) > statement_timestamp() - interval '24 hours')
  ORDER BY EXISTS (SELECT FROM bridge_delegations WHERE job_id = d.retried_by AND event_id = $1) DESC,
           ($6 IN (d.event_id, d.thread_root, d.primary_event_id, d.edit_event_id)) IS TRUE DESC,
           d.seq DESC
@@ -88,7 +91,10 @@ SELECT d.job_id, d.ghost, first.room_id,
 -- name: claim_retry
 -- Let the new job $1 repeat job $2, if that has the same sender and agent, a reason in $3 and no
 -- retry yet. Otherwise deny the new job. The asker has dealt with the old one, so it is resolved.
-WITH old AS (
+-- A timed retry also needs its schedule to be still active. Any claim ends the job's schedule.
+WITH timed AS (
+    SELECT event_id, state FROM bridge_schedules WHERE retry_job = $2 FOR UPDATE
+), old AS (
     UPDATE bridge_delegations AS o
        SET retried_by = $1,
            resolved_at = coalesce(o.resolved_at, CASE WHEN o.state IN ('ambiguous', 'dead')
@@ -98,9 +104,18 @@ WITH old AS (
       FROM bridge_delegations AS n
      WHERE o.job_id = $2 AND n.job_id = $1 AND (o.sender, o.ghost) = (n.sender, n.ghost)
        AND coalesce(o.retryable, o.reason = ANY ($3::text[])) AND o.retried_by IS NULL
-    RETURNING coalesce(o.retry_of, o.job_id) AS first
+       AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
+    RETURNING coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
+              o.repeats_work OR o.attempts > 0 OR o.task_id IS NOT NULL AS was_sent
+), unscheduled AS (
+    UPDATE bridge_schedules
+       SET state = 'ended', reason = 'finished', prompt = NULL, next_at = NULL, wake_at = NULL,
+           runs = (event_id = old.command)::integer, stopped_at = statement_timestamp(),
+           generation = generation + 1
+      FROM old WHERE retry_job = $2 AND state <> 'ended'
 ), linked AS (
-    UPDATE bridge_delegations SET retry_of = old.first FROM old WHERE job_id = $1
+    UPDATE bridge_delegations SET retry_of = old.first, repeats_work = old.was_sent
+      FROM old WHERE job_id = $1
 )
 UPDATE bridge_delegations
    SET state = 'denied', reason = 'nothing_to_retry', notice_pending = 'nothing_to_retry',

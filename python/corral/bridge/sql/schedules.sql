@@ -77,6 +77,21 @@ SELECT event_id, coalesce(moved_to, room_id) AS room_id, ghost, sender, plain,
        CASE WHEN moved_to IS NULL THEN context_key END AS context_key
   FROM bridge_delegations WHERE job_id = $1;
 
+-- name: can_retry
+-- Whether job $1 has no retry yet, and the message $2 can still become one.
+SELECT retried_by IS NULL AND NOT EXISTS (SELECT FROM bridge_delegations WHERE event_id = $2)
+  FROM bridge_delegations WHERE job_id = $1;
+
+-- name: set_retry_job
+UPDATE bridge_schedules SET retry_job = $2 WHERE schedule_id = $1;
+
+-- name: retries_of_job
+SELECT ARRAY(SELECT schedule_id FROM bridge_schedules WHERE retry_job = $1 AND state <> 'ended');
+
+-- name: retries_in_context
+SELECT * FROM bridge_schedules
+ WHERE retry_job IS NOT NULL AND coalesce(context_key, room_id) = $1 AND ghost = $2 AND state <> 'ended';
+
 -- name: end
 UPDATE bridge_schedules
    SET state = 'ended', reason = $2, prompt = NULL, next_at = NULL, wake_at = NULL,

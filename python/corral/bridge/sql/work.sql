@@ -188,12 +188,21 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND notice_pending IS NOT NULL;
 
 -- name: purge_jobs
--- Purge delivered and denied jobs after the retention period ($1).
+-- Purge delivered and denied jobs after the retention period ($1). A request's jobs hold the ids of
+-- its messages, so for them the period starts when its last retry or timed retry ends.
+WITH retried AS (
+    SELECT job_id, retry_of FROM bridge_delegations
+     WHERE retry_of IS NOT NULL AND (terminal_at < statement_timestamp() - $1::interval) IS NOT TRUE
+    UNION ALL
+    SELECT job_id, retry_of FROM bridge_schedules AS s JOIN bridge_delegations ON job_id = s.retry_job
+     WHERE s.state <> 'ended' OR s.stopped_at >= statement_timestamp() - $1::interval
+)
 DELETE FROM bridge_delegations
  WHERE job_id IN (
      SELECT job_id FROM bridge_delegations
       WHERE state IN ('delivered', 'denied') AND notice_pending IS NULL
         AND terminal_at < statement_timestamp() - $1::interval
+        AND coalesce(merged_into, retry_of, job_id) NOT IN (SELECT coalesce(retry_of, job_id) FROM retried)
       LIMIT $2)
 RETURNING job_id;
 

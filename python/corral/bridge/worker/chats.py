@@ -32,4 +32,6 @@ async def describe_chat(job: Job, homeserver: Homeserver) -> Chat:
             if job.has_event and (job.prompt or "").startswith(("!", "/")):
                 level = await homeserver.client.power_level(job.room_id, job.sender)
                 admin = level is not None and level >= ADMIN_POWER_LEVEL
-    return Chat(place, group=group, admin=admin, unprompted=not job.has_event)
+    return Chat(
+        place, group=group, admin=admin, unprompted=not job.has_event, retry=job.repeats_work
+    )

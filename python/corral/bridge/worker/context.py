@@ -162,7 +162,7 @@ class JobRun:
         """Commit the job's outcome and reply, atomically with `together` and schedule requests."""
         apply = None
         if requests:
-            limits = await self._read_schedule_limits()
+            limits = await self.read_schedule_limits()
             apply = functools.partial(apply_requests, self.job, requests, limits)
         if self.job.quiet and reason is Reason.ANSWERED and not artifacts:
             reason = Reason.NOTHING_TO_REPORT if domain.is_quiet_reply(text) else reason
@@ -183,10 +183,10 @@ class JobRun:
         if card.chat:
             self.chat = await describe_chat(self.job, self.homeserver)
         if card.schedule_context:
-            read = functools.partial(read_context, self.job, await self._read_schedule_limits())
+            read = functools.partial(read_context, self.job, await self.read_schedule_limits())
             self.schedule_context = await self.lease.read_with(read)
 
-    async def _read_schedule_limits(self) -> domain.ScheduleLimits:
+    async def read_schedule_limits(self) -> domain.ScheduleLimits:
         """Return the limits, with the asker's own time zone if they have one."""
         job, limits, zone = self.job, self.policy.limits.schedules, None
         if job.rules.may_schedule:

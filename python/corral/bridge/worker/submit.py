@@ -16,6 +16,7 @@ from corral.bridge.ledger.lease import failure_details
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.worker import blocking, budget_check, merge, preflight
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
+from corral.bridge.worker.usage_limits import explain_reset
 from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health
 from corral.core.text import without_control
@@ -228,6 +229,7 @@ async def finish_if_done(
         reason, text = Reason.TASK_INTERRUPTED, ""
     elif reason is Reason.TASK_FAILED and view.notice:
         reason = Reason.RUN_FAILED
+        text = await explain_reset(run, text)
     if reason in {Reason.TASK_FAILED, Reason.RUN_FAILED}:
         together = [*together, _explain_failure(view)]
     if text and reason is Reason.TASK_REJECTED:

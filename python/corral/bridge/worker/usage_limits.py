@@ -1,0 +1,33 @@
+"""Show the end of a usage limit in the asker's time zone, with the command that continues then."""
+
+import asyncio
+import contextlib
+from datetime import datetime, timedelta
+
+from corral.bridge.worker.context import JobRun
+from corral.core.times.recurrence import ONCE, Recurrence, RecurrenceError, find_zone, parse_whole
+from corral.core.wire.usage_limits import find_reset, format_reset
+
+
+async def explain_reset(run: JobRun, notice: str) -> str:
+    """Only a notice's first line is the server's own. The agent's text so far may follow it."""
+    cause, newline, rest = notice.partition("\n")
+    reset = find_reset(cause)
+    if reset is None:
+        return notice
+    limits = await run.read_schedule_limits()
+    local = await asyncio.to_thread(Recurrence(ONCE, limits.time_zone).format_instant, reset)
+    cause = cause.replace(format_reset(reset), local)
+    if run.job.has_event and limits.per_user_max:
+        when = await asyncio.to_thread(format_when, reset, limits.time_zone)
+        cause += f"\n\nTo continue then, send `!retry {when}`."
+    return cause + newline + rest
+
+
+def format_when(instant: datetime, time_zone: str) -> str:
+    """Use UTC if the local time would be read as another instant, as when clocks go back."""
+    when = f"at {instant.astimezone(find_zone(time_zone)):%Y-%m-%d %H:%M} {time_zone}"
+    with contextlib.suppress(RecurrenceError):
+        if parse_whole(when, instant - timedelta(days=1), "UTC")[1] == instant:
+            return when
+    return f"at {format_reset(instant)}"
