@@ -48,4 +48,7 @@ BATCH_ADMITTED = register(
     "account.batch.admitted", "a sync's events are committed, its position not"
 )
 POSITION = register("account.position.committed", "a sync's position is committed, not announced")
+GAP_STORED = register("account.gap.stored", "a room's gap is committed, the sync's position not")
+GAP_ADMITTED = register("account.gap.admitted", "a gap's events are committed; it is still open")
+GAP_FILLED = register("account.gap.filled", "a gap is closed or shortened; that is not announced")
 CHAT_CREATED = register("account.chat.created", "a direct chat exists, but is not recorded")

@@ -57,6 +57,7 @@ from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.matrix.room_names import RoomNames
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
 from corral.bridge.scheduler.declared import DeclaredSchedules
+from corral.bridge.scheduler.left_chats import LeftChats
 from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.webhooks.deliveries import load_hooks
@@ -206,6 +207,13 @@ def _make_power_check(
         return actual is not None and actual >= level
 
     return ask
+
+
+def _choose_name(key: str, agent: AgentSettings) -> str:
+    """An account is mentioned by its display name or its own name, never by its agent's key."""
+    if agent.account and not agent.display_name:
+        return agent.account[1:].partition(":")[0]
+    return agent.display_name or key
 
 
 def _error_code(problem: Problem) -> str:
@@ -367,7 +375,12 @@ class Bridge:
         schedules = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
         retry = functools.partial(admit_retry, addressing, admission)
         scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set, retry)
-        return [lambda: schedules.run(active), lambda: scheduler.run(active, schedules.current)]
+        loops: list[Loop] = [lambda: schedules.run(active)]
+        loops.append(lambda: scheduler.run(active, schedules.current))
+        if settings.has_accounts:
+            left = LeftChats(ledger, notices.client, notices.directory, notices.wake.set)
+            loops.append(lambda: left.run(active))
+        return loops
 
     def _build_watchers(self, notices: RoomNotices, intake: server.Intake) -> list[Loop]:
         """Room names and alerts are kept by the process that accepts transactions."""
@@ -407,7 +420,7 @@ class Bridge:
         settings, store = self.settings, conversations.Conversations(ledger)
         policy = self._access
         profiles = {
-            key: AgentProfile(rooms.user_id(key), agent.display_name or key, agent.description)
+            key: AgentProfile(rooms.user_id(key), _choose_name(key, agent), agent.description)
             for key, agent in settings.agents.items()
         }
         profiles |= {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}

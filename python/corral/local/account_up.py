@@ -33,7 +33,13 @@ RECORD_FILE: Final = "accounts.json"  # the accounts with which the deployment h
 REQUEST_TIMEOUT_S: Final = 20.0
 FAILING_MAX_S: Final = 10.0  # how long a first sync may keep failing
 PASSWORD_PROBLEMS: Final = ("password_wrong", "password_unsupported", "credentials_unreadable")
-SHOWN_WARNINGS: Final = ("device_unsigned", "account_shared", "chat_not_opened")
+SHOWN_WARNINGS: Final = (
+    "device_unsigned",
+    "account_shared",
+    "chat_not_opened",
+    "person_unknown",
+    "sync_gap",
+)
 
 
 def ask_passwords(described: Description, directory: Path) -> dict[Path, str]:

@@ -15,7 +15,7 @@ from mautrix.api import Method
 from corral.bridge import crashpoints, periodic
 from corral.bridge.account.session import SQL, Account
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.matrix.api import REQUEST_ERRORS, error_code, read_optional
+from corral.bridge.matrix.api import REQUEST_ERRORS, HomeserverError, error_code, read_optional
 from corral.bridge.matrix.directory import CHAT_WITH
 from corral.bridge.matrix.fields import as_list
 from corral.bridge.matrix.provisioning import describe_direct_chat
@@ -24,6 +24,7 @@ from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
 
 RETRY_MAX_S: Final = 3_600.0
+PROFILE_TIMEOUT_S: Final = 5.0  # the profile of another server's user is fetched from there
 
 _log = logs.get("bridge.account")
 
@@ -83,11 +84,23 @@ class DirectChats:
         return None
 
     async def _create_chat(self, person: str) -> str:
+        if await self._lacks_profile(person):  # recorded first, so that their join clears it
+            _log.warning("an allowed user has no visible profile; check the id", user_id=person)
+            await self.ledger.execute(SQL["mark_unknown"], self.account.user_id, person)
         marker = {CHAT_WITH: {"account": self.account.user_id, "person": person}}
         body = describe_direct_chat(person, marker, is_encrypted=self.is_encrypted)
         room = await self.account.request(Method.POST, "createRoom", body)
         crashpoint(crashpoints.CHAT_CREATED)
         return str(room.get("room_id"))
+
+    async def _lacks_profile(self, person: str) -> bool:
+        """Synapse invites users who do not exist. This is only a sign: profiles can be hidden."""
+        path = f"profile/{quote(person, safe='')}"
+        try:
+            async with asyncio.timeout(PROFILE_TIMEOUT_S):
+                return not await self.account.request(Method.GET, path)
+        except REQUEST_ERRORS as error:
+            return isinstance(error, HomeserverError) and error.http_status in (400, 403, 404)
 
     async def _get_optional(self, path: str) -> dict[str, Any]:
         return await read_optional(self.account.request(Method.GET, path)) or {}

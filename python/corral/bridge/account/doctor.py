@@ -5,13 +5,15 @@ from typing import Any, Final
 
 from corral.bridge.account.problems import ADVICE, SHARED
 from corral.bridge.connection import Connection
-from corral.bridge.ledger.database import Target, connection, faults_named
+from corral.bridge.ledger.database import Ledger, Target, connection, faults_named
 from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/accounts.sql")
+_GAPS: Final = load_sql("corral.bridge", "sql/gaps.sql")
+GAP_PATIENCE_S: Final = 10.0  # for a room that is slow, but has not failed
 STALLED_AFTER_S: Final = 120.0  # a sync without news returns after 30 s
 _READ_LOG: Final = "check that the bridge runs and reaches the homeserver; its log has the cause"
 
@@ -31,7 +33,29 @@ async def read_accounts(database: Connection, settings: BridgeSettings) -> list[
     for key, agent in settings.agents.items():
         row = await database.fetchrow(SQL["account"], agent.account)
         findings += _check_account(settings, key, row)
+        for gap in await database.fetch(_GAPS["list"], agent.account):
+            if gap["error_code"] or gap["stalled_s"] > GAP_PATIENCE_S:
+                findings.append(_describe_gap(key, gap))
     return findings
+
+
+async def is_sync_stalled(ledger: Ledger, settings: BridgeSettings) -> bool:
+    """Whether any account receives no messages, for whatever reason."""
+    for agent in settings.agents.values() if settings.has_accounts else ():
+        row = await ledger.fetchrow(SQL["account"], agent.account)
+        if row is None or row["sync_age_s"] is None or row["sync_age_s"] > STALLED_AFTER_S:
+            return True
+    return False
+
+
+def _describe_gap(agent: str, gap: Any) -> Finding:
+    room_id, cause = gap["room_id"], gap["error_code"] or "no response yet"
+    text = f"{gap['user_id']} cannot catch up in {room_id} ({cause}); that room's messages wait"
+    hint = (
+        "the bridge keeps trying; tell the homeserver's administrator, "
+        "or remove the agent from the room to give up those messages"
+    )
+    return fault(f"account {agent} in {room_id}", "sync_gap", text, hint)
 
 
 def _check_account(settings: BridgeSettings, agent: str, row: Any) -> Iterator[Finding]:
@@ -57,3 +81,10 @@ def _check_account(settings: BridgeSettings, agent: str, row: Any) -> Iterator[F
         if person not in row["chats_with"]:
             text, hint = f"{user_id} could not invite {person} yet", "check that user id"
             yield warning(check, "chat_not_opened", text, hint)
+        elif person in row["unknown_people"]:
+            text = f"{person} may not exist: the homeserver shows no profile of that user"
+            hint = (
+                "check the spelling in --allow or allowed_senders; "
+                f"if it is right, accept the invitation from {user_id}"
+            )
+            yield warning(check, "person_unknown", text, hint)

@@ -1,8 +1,8 @@
 """Follow an account's `/sync`, in place of an appservice's transactions.
 
-The position is stored only after its events are in the ledger, and together with its room keys:
-the next sync makes the homeserver delete those. A kill in between repeats a batch, which the
-ledger recognises.
+The position is stored only after its events, or their gaps, are in the ledger, and together with
+its room keys: the next sync makes the homeserver delete those. A kill in between repeats a batch,
+which the ledger recognises.
 """
 
 import asyncio
@@ -18,9 +18,10 @@ from mautrix.api import Method
 
 from corral.bridge import crashpoints
 from corral.bridge.account import session
+from corral.bridge.account.gaps import Gaps, read_delay_s
 from corral.bridge.account.problems import SHARED
 from corral.bridge.account.session import SQL, Account, AccountError
-from corral.bridge.account.timeline import Event, TimelineReader, build_filter
+from corral.bridge.account.timeline import Event, Span, build_filter
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.errors import BridgeError
@@ -34,7 +35,7 @@ from corral.bridge.matrix.api import (
     error_code,
     read_optional,
 )
-from corral.bridge.matrix.fields import as_dict, as_int, as_text
+from corral.bridge.matrix.fields import as_dict, as_id, as_int, as_text
 from corral.bridge.matrix.messages import OUR_ID
 from corral.bridge.matrix.sync import SYNC_WAIT_S, parse_response
 from corral.core import logs
@@ -44,8 +45,8 @@ from corral.core.errors import CorralError
 
 AT_ONCE_MAX: Final = 100  # events per admission
 RETRY_MAX_S: Final = 5.0
-OVERLAP_S: Final = 600.0  # read again if the homeserver has forgotten the position
 BATCHES_TYPE: Final = "corral.sync.batches"
+_MEMBER: Final = "m.room.member"
 _MESSAGES: Final = ("m.room.message", "m.room.encrypted")
 
 _log = logs.get("bridge.account")
@@ -82,6 +83,10 @@ class AccountSync:
     synced: asyncio.Event = field(default_factory=asyncio.Event)
     _failure: str = ""
     _batches: int = 0  # as announced to the homeserver
+    _announcing: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def __post_init__(self) -> None:
+        self._gaps = Gaps(self.account, self.ledger, self._admit_events, self._announce_batches)
 
     @property
     def is_failing(self) -> bool:
@@ -92,15 +97,15 @@ class AccountSync:
         backoff, user_id = Backoff(0.1, RETRY_MAX_S), self.account.user_id
         while await active.wait():
             try:
-                await self._follow(active, backoff)
+                async with self._gaps.keep_filling():
+                    await self._follow(active, backoff)
                 continue
             except (*REQUEST_ERRORS, CorralError) as error:
                 code = error_code(error)
                 if code != self._failure and not isinstance(error, AccountError):
                     _log.warning("sync failed; retrying", user_id=user_id, code=code)
                 self._failure = code
-                is_limited = isinstance(error, HomeserverError) and error.http_status == 429
-                delay_s = getattr(error, "retry_after_ms", 0) / 1000 if is_limited else 0.0
+                delay_s = read_delay_s(error)
             except Exception as error:
                 _log.error("internal error in the sync", user_id=user_id, **logs.fault(error))
                 self._failure, delay_s = "fault", 0.0
@@ -115,8 +120,9 @@ class AccountSync:
         async with self.device.receive_keys() if self.device else contextlib.nullcontext():
             logins, wait_s = account.logins, 0
             while active.is_set():
+                announced = self._batches  # a gap may add one while the row is read
                 row = await self.ledger.fetchrow(SQL["account"], account.user_id)
-                if wait_s and row["batches"] < self._batches:
+                if wait_s and row["batches"] < announced:
                     raise PositionMovedError("the ledger was restored")
                 account.problem = account.problem or row["problem"]  # a worker's, to clear it
                 asked_s = time.monotonic()
@@ -147,9 +153,10 @@ class AccountSync:
             await self.ledger.execute(SQL["save_problem"], account.user_id, None)
 
     async def _announce_batches(self, batches: int) -> None:
-        if batches > self._batches:
-            await self.account.request(Method.PUT, self._batches_path, {"batches": batches})
-            self._batches = batches
+        async with self._announcing:
+            if batches > self._batches:
+                await self.account.request(Method.PUT, self._batches_path, {"batches": batches})
+                self._batches = batches
 
     @property
     def _batches_path(self) -> str:
@@ -173,26 +180,24 @@ class AccountSync:
     async def _store_batch(
         self, row: Any, since: str | None, response: Event, asked_s: float
     ) -> None:
-        user_id, received_s = self.account.user_id, time.monotonic()
+        user_id = self.account.user_id
         position = as_text(response.get("next_batch"))
         if not position:
             raise BadResponseError("no sync position")
         events: list[Event] = []
         if row["position"] is not None:  # a first start answers no old history
-            age_max_s = row["first_sync_age_s"]
-            if since is None:
-                age_max_s = min(age_max_s, row["sync_age_s"] + OVERLAP_S)
-            age_max_s += received_s - asked_s
-            events = await TimelineReader(self.account, since, age_max_s).read_events(response)
-        await self._admit_events(events, received_s, is_restored=row["restored"])
-        batches = row["batches"] + any(event.get("sender") != user_id for event in events)
+            span = Span.of(row, since, position, time.monotonic() - asked_s)
+            events = await self._gaps.admit_rooms(response, span, row["position"])
+        added = int(any(event.get("sender") != user_id for event in events))
+        batches = row["batches"]
         if events:
             crashpoint(crashpoints.BATCH_ADMITTED)
 
         async def advance(database: Connection | Ledger) -> None:
-            if not await database.fetchval(
-                SQL["advance"], user_id, row["position"], position, batches
-            ):
+            nonlocal batches
+            positions = row["position"], position
+            batches = await database.fetchval(SQL["advance"], user_id, *positions, added)
+            if batches is None:
                 raise PositionMovedError("the sync position was changed by another process")
 
         await (self.device.store_sync(response, advance) if self.device else advance(self.ledger))
@@ -202,22 +207,22 @@ class AccountSync:
         self.invited([Invite("", room_id, by, self.agent) for room_id, by in invitations])
         await self._announce_batches(batches)
 
-    async def _admit_events(
-        self, events: Sequence[Event], received_s: float, *, is_restored: bool
-    ) -> None:
+    async def _admit_events(self, events: Sequence[Event], span: Span) -> None:
         user_id = self.account.user_id
         if len(events) > AT_ONCE_MAX:
             await self.ledger.execute(SQL["mark_backlog"], user_id)
         if any(_is_from_other_client(event, user_id) for event in events):
             _log.warning(f"the account {SHARED.text}", user_id=user_id, hint=SHARED.hint)
             await self.ledger.execute(SQL["mark_shared"], user_id)
+        if members := [event.get("sender") for event in events if event.get("type") == _MEMBER]:
+            await self.ledger.execute(SQL["mark_known"], user_id, list(map(as_id, members)))
         for start in range(0, len(events), AT_ONCE_MAX):
             part = events[start : start + AT_ONCE_MAX]
-            waited_ms = int((time.monotonic() - received_s) * 1000)
+            waited_ms = int((time.monotonic() - span.received_s) * 1000)
             for event in part:
                 if (age_ms := as_int(as_dict(event, "unsigned").get("age"))) is not None:
                     event["unsigned"]["age"] = age_ms + waited_ms
-                if is_restored:
+                if span.is_restored:
                     event[REFUSED] = Reason.MESSAGE_TOO_OLD
             await self.admit(part)
 

@@ -2,20 +2,23 @@
 
 import json
 import math
+import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import quote
 
 from mautrix.api import Method
 
 from corral.bridge.account.session import Account
-from corral.bridge.matrix.api import HomeserverError
+from corral.bridge.matrix.api import REQUEST_ERRORS, BadResponseError, HomeserverError
 from corral.bridge.matrix.fields import as_dict, as_id, as_list, as_text
 from corral.bridge.matrix.sync import age_s
 
 PAGE_EVENTS: Final = 100
 SYNC_EVENTS: Final = 20  # per room; more could make the response too large to read
+OVERLAP_S: Final = 600.0  # read again if the homeserver has forgotten the position
+IDLE_PAGES_MAX: Final = 1_000  # without a new event; a homeserver may invent tokens for ever
 _NOTHING: Final = {"not_types": ["*"]}
 _MEMBER: Final = ("join", "invite")
 
@@ -32,72 +35,117 @@ def build_filter(*, with_events: bool) -> str:
 
 
 @dataclass(frozen=True)
-class TimelineReader:
-    """`since` is the sync's position. Without one, `age_max_s` limits how far back it reads.
+class Span:
+    """What lies between two sync positions. `since` is None if the homeserver has forgotten it.
 
-    With one, that limit applies only to what was written before the account joined a room.
+    The ages are those of the account's first sync and of its last one before the span.
     """
 
-    account: Account
     since: str | None
-    age_max_s: float
+    until: str
+    is_restored: bool
+    first_sync_age_s: float
+    sync_age_s: float
+    received_s: float = field(default_factory=time.monotonic)
 
-    async def read_events(self, response: Mapping[str, Any]) -> list[Event]:
-        """Return each room's new events in order. A failed request raises, so none is skipped."""
-        events: list[Event] = []
-        for section in ("join", "leave"):
-            for room_id, room in as_dict(response, "rooms", section).items():
-                found = await self._read_room(room_id, as_dict(room, "timeline"))
-                events += [event | {"room_id": room_id} for event in found]
-        return events
+    @classmethod
+    def of(cls, row: Any, since: str | None, until: str, row_age_s: float = 0.0) -> "Span":
+        ages_s = row["first_sync_age_s"] + row_age_s, row["sync_age_s"] + row_age_s
+        return cls(since, until, row["restored"], *ages_s)
 
-    async def _read_room(self, room_id: str, timeline: Mapping[str, Any]) -> list[Event]:
+    @property
+    def age_max_s(self) -> float:
+        """With `since`, this limits only what was written before the account joined a room."""
+        if self.since is None:
+            return min(self.first_sync_age_s, self.sync_age_s + OVERLAP_S)
+        return self.first_sync_age_s
+
+
+@dataclass(frozen=True)
+class TimelineReader:
+    """Returns a room's events in order. A failed request raises, so none is skipped."""
+
+    account: Account
+    room_id: str
+    span: Span
+    has_left: bool = False
+
+    async def read_gap(self) -> list[Event]:
+        """Read the span without a sync response."""
+        timeline = {"limited": True}
+        try:
+            return await self.read_events(timeline)
+        except HomeserverError as error:
+            if error.http_status != 400 or self.span.since is None:
+                raise
+        forgotten = replace(self.span, since=None)
+        return await replace(self, span=forgotten).read_events(timeline)
+
+    async def read_events(self, timeline: Mapping[str, Any]) -> list[Event]:
+        since = self.span.since
         latest, start = _list_events(timeline.get("events")), as_text(timeline.get("prev_batch"))
+        if timeline.get("limited") and not start:
+            start = self.span.until
         events = latest
-        if timeline.get("limited") and self.since is not None:
-            events = await self._read_back(room_id, latest, start, self.since, self._is_entry)
-        is_new = self.since is None or any(map(self._is_join, events))
+        if timeline.get("limited") and since is not None:
+            events = await self._read_back(latest, start, since, self._is_entry)
+        is_new = since is None or any(map(self._is_join, events))
         if is_new and not any(map(self._ends_history, events)):
             # What was written between the invitation and the join may lie before `since`.
-            events = await self._read_back(room_id, latest, start, None, self._ends_history)
+            events = await self._read_back(latest, start, None, self._ends_history)
         entries = [index for index, event in enumerate(events) if self._is_entry(event)]
         events = events[max(entries, default=0) :]
         joins = [index for index, event in enumerate(events) if self._is_join(event)]
-        joined = len(events) if self.since is None else min(joins, default=0)
-        return [event for event in events[:joined] if not self._is_old(event)] + events[joined:]
+        joined = len(events) if since is None else min(joins, default=0)
+        events = [event for event in events[:joined] if not self._is_old(event)] + events[joined:]
+        return [event | {"room_id": self.room_id} for event in events]
 
     async def _read_back(
         self,
-        room_id: str,
         latest: Sequence[Event],
         start: str | None,
         end: str | None,
         is_enough: Callable[[Event], bool],
     ) -> list[Event]:
         """Return `latest` behind the events from `end` to `start`."""
-        pages, query = (
-            [latest],
-            {"dir": "b", "limit": str(PAGE_EVENTS)} | ({"to": end} if end else {}),
-        )
-        path = f"rooms/{quote(room_id, safe='')}/messages"
+        pages = [latest]
+        tokens: set[str] = set()
+        event_ids: set[str] = set()
         # An empty page is not the end: hidden events count towards the limit.
-        while start not in (None, end, query.get("from")) and not any(map(is_enough, pages[-1])):
-            query["from"] = str(start)
+        while start and start != end and not any(map(is_enough, pages[-1])):
+            if start in tokens or len(tokens) > len(event_ids) + IDLE_PAGES_MAX:
+                raise BadResponseError("the pages do not end")
+            tokens.add(start)
             try:
-                page = await self.account.request(Method.GET, path, **query)
-            except HomeserverError as error:
-                if error.errcode != "M_FORBIDDEN":
-                    raise
-                break  # the account was removed, and may not read the room any more
-            pages.append(_list_events(page.get("chunk"))[::-1])
-            start = as_text(page.get("end"))
+                page, start = await self._fetch_page(start, end)
+            except REQUEST_ERRORS:
+                if self.has_left:  # the account may not be allowed to read the room any more
+                    break
+                raise
+            pages.append(page)
+            event_ids.update(event["event_id"] for event in page)
         return list({event["event_id"]: event for page in pages[::-1] for event in page}.values())
+
+    async def _fetch_page(self, start: str, end: str | None) -> tuple[list[Event], str | None]:
+        """Return the events before `start`, oldest first, and where the next page starts."""
+        query = {"dir": "b", "limit": str(PAGE_EVENTS), "from": start}
+        if end:
+            query["to"] = end
+        path = f"rooms/{quote(self.room_id, safe='')}/messages"
+        page = await self.account.request(Method.GET, path, **query)
+        events, following = _list_events(page.get("chunk")), page.get("end")
+        has_chunk = bool(events) or page.get("chunk") == []
+        if not (has_chunk and isinstance(following, str | None)):
+            raise BadResponseError("not a page of events")
+        if following == start and not events:  # how older homeservers mark the end
+            following = None
+        return events[::-1], following
 
     def _ends_history(self, event: Event) -> bool:
         return self._is_entry(event) or self._is_old(event)
 
     def _is_old(self, event: Event) -> bool:
-        return self.age_max_s < age_s(event) < math.inf
+        return self.span.age_max_s < age_s(event) < math.inf
 
     def _is_entry(self, event: Event) -> bool:
         """Whether the account was invited, or joined uninvited. Earlier events are not for it."""

@@ -13,6 +13,7 @@ from typing import Final
 import aiohttp
 
 from corral.bridge import faults, periodic
+from corral.bridge.account.doctor import is_sync_stalled
 from corral.bridge.alerts import rules
 from corral.bridge.alerts.operator_room import SQL, OperatorRoom, Route
 from corral.bridge.alerts.outages import Outages
@@ -143,8 +144,9 @@ class AlertWatch:
             await self.ledger.execute(SQL["address"], route.ghost, route.room_id, self.room.user)
             self.noticed()
         is_delivering = not route.problem and backlog["oldest_s"] < BACKLOG_MAX_S
-        if is_delivering and self.settings.heartbeat_url:
-            await _request_heartbeat(self.settings.heartbeat_url)
+        url = self.settings.heartbeat_url
+        if url and is_delivering and not await is_sync_stalled(self.ledger, self.settings):
+            await _request_heartbeat(url)
         return None
 
 

@@ -29,6 +29,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeGuard
+from weakref import WeakValueDictionary
 
 from aiohttp import web
 
@@ -145,7 +146,7 @@ class Intake:
         self.warnings: Callable[[], list[str]] = list  # problems that leave the bridge ready
         self._counts = Counts(metrics)
         self._at_once = asyncio.Semaphore(CONCURRENCY)
-        self._syncing = asyncio.Lock()
+        self._syncing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by room
         self._bodies = BodyReader(options.body_max_bytes, HTTP_LIMITS)
         self._token = _fingerprint(options.hs_token)
         self._last_s = options.clock()
@@ -298,8 +299,8 @@ class Intake:
         return len(fresh)
 
     async def admit_synced(self, received: Sequence[Any]) -> None:
-        """Admit an account's events. A repeated sync, or another account, may have had them."""
-        async with self._syncing:
+        """Admit events of one room. A repeated sync, or another account, may have had them."""
+        async with self._syncing.setdefault(received[0]["room_id"], asyncio.Lock()):
             self._loops.observe(received, self._options.clock())
             new = {event["event_id"] for event in await self._select_undelivered(received)}
             await self._admit_fresh(

@@ -9,6 +9,7 @@ from typing import Any, Final
 from corral.bridge import service
 from corral.bridge.a2a import card_checks
 from corral.bridge.account.doctor import check_accounts
+from corral.bridge.account.invitations import check_invitations
 from corral.bridge.checks import (
     COMMIT_TIMEOUT_S,
     NO_PING,
@@ -68,7 +69,7 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
         findings += check_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
     elif ledger.error is None:
         findings += (accounts := await check_accounts(settings, target))
-        if any(finding.level is Level.FAULT for finding in accounts):
+        if any(one.level is Level.FAULT and one.code != "sync_gap" for one in accounts):
             return findings + agents  # the remaining checks need a working account
         findings += await _check_account_rooms(settings, list(checked))
     if ledger.error is None:
@@ -175,7 +176,7 @@ async def _check_account_rooms(
             for room_id, agent in rooms
             if agent in settings.agents
         ]
-    return list(check_rooms(probes))
+        return [*check_rooms(probes), *await check_invitations(settings, client)]
 
 
 async def _probe_catch_up(client: MatrixRooms, agent: str) -> tuple[str, Sequence[tuple[str, str]]]:

@@ -37,6 +37,7 @@ from corral.core.crashpoints import crashpoint
 
 INTERVAL_S: Final = 1.0
 RETRY_S: Final = 5.0
+SEARCH_TIMEOUT_S: Final = 10.0  # the notices of all rooms wait meanwhile
 BATCH: Final = 16
 WAITING_AFTER: Final = timedelta(seconds=1)
 BEHIND_QUESTION: Final = (
@@ -113,7 +114,7 @@ class RoomNotices:
             case NoticeKind.WAITING if row["event_id"]:
                 return await self.client.redact(ghost, room_id, f"{txn_id}-end", row["event_id"])
             case NoticeKind.WAITING if not self.client.has_spare_rate(ghost):
-                return await resend.find_sent(self.client, ghost, room_id, txn_id, row["age_s"])
+                return await self._find_sent(row)
             case NoticeKind.WAITING:
                 sign = messages.waiting_sign(row["reply_to"])
                 return await self._send_once(row, "m.reaction", sign)
@@ -137,7 +138,22 @@ class RoomNotices:
 
     async def _send_once(self, row: Any, kind: str, content: Content) -> Sent | Problem:
         post = resend.Post(row["ghost"], row["room_id"], row["notice_id"], content, kind)
-        return await resend.send_once(self.client, post, row["age_s"])
+        return await self._find_sent(row) or await resend.send_once(self.client, post, None)
+
+    async def _find_sent(self, row: Any) -> Sent | Problem | None:
+        """Rely on the transaction id if only the search hangs, or if it fails for an alert.
+
+        The alert may be about this very room.
+        """
+        notice = row["ghost"], row["room_id"], row["notice_id"]
+        try:
+            async with asyncio.timeout(SEARCH_TIMEOUT_S):
+                found = await resend.find_sent(self.client, *notice, row["age_s"])
+            if row["kind"] != NoticeKind.ALERT or not isinstance(found, Unreachable | Limited):
+                return found
+        except TimeoutError:
+            found = Unreachable("timeout")
+        return None if await self.client.is_available() else found
 
     async def _compose_text(self, row: Any) -> str | Problem | None:
         if row["body"] is not None:

@@ -7,7 +7,7 @@ from mautrix.api import Path
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.fields import as_id, as_list
-from corral.bridge.ports import Forbidden, Problem
+from corral.bridge.ports import Forbidden, Problem, Unreachable
 
 UPGRADES_MAX: Final = 20
 
@@ -48,13 +48,16 @@ async def _find_direct_chat(
     if not isinstance(joined, dict):
         return joined
     room_ids = filter(None, map(as_id, as_list(joined.get("joined_rooms"))))
+    missing: Problem = Forbidden("no_direct_chat")
     for room_id in sorted(room_ids, key=lambda room_id: (room_id != known, room_id)):
         room = await directory.get(room_id)
         if not isinstance(room, Room | Forbidden):
-            return room
+            if room_id == known or not isinstance(room, Unreachable):
+                return room
+            missing = room  # one broken room must not hide the chat
         # Only a room that never had a third member: a former one may be able to return.
         if isinstance(room, Room) and room.direct_since_ms == 0 and room.successor is None:
             members = await client.joined_members(ghost, room_id)
             if isinstance(members, frozenset) and user in members:
                 return room_id
-    return Forbidden("no_direct_chat")
+    return missing

@@ -4,6 +4,7 @@ A room is read from the homeserver once. State events in later transactions inva
 so ordinary messages cause no request.
 """
 
+import asyncio
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -65,6 +66,7 @@ class RoomDirectory:
         self._ghosts = {client.user_id(ghost): ghost for ghost in client.options.ghosts}
         self._entries: dict[str, _Entry] = {}
         self.time_zone = TimeZones(client).get
+        self.members_changed = asyncio.Event()  # in a room that may be a direct chat
 
     async def get(self, room_id: str, max_age_s: float = MAX_AGE_S) -> Room | Problem:
         entry, now_s = self._entries.get(room_id), time.monotonic()
@@ -92,14 +94,16 @@ class RoomDirectory:
         entry = self._entries.get(room_id)
         if entry and entry.room and kind == "m.room.power_levels":
             entry.room.speakers.clear()
-        if entry is None or kind not in _OBSERVED:
+        if kind not in _OBSERVED:
             return
-        person = kind == "m.room.member" and as_id(event["state_key"]) not in self._ghosts
-        if person and entry.room:
+        person = kind == "m.room.member" and as_id(event.get("state_key")) not in self._ghosts
+        if person and entry and entry.room:
             entry.room.members_min -= as_dict(event, "content").get("membership") != "join"
             if entry.room.members_min > DIRECT_MEMBERS and not entry.room.has_one_person:
                 return
         self.invalidate(room_id)
+        if kind == "m.room.member":
+            self.members_changed.set()
 
     async def predecessor(self, ghost: str, room_id: str) -> str | Problem | None:
         """Return the room that this one replaced. Anyone can name any room, so both must agree."""

@@ -2,9 +2,10 @@
 
 import re
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Final
 
-from corral.bridge.domain import QUIET_INSTRUCTION
+from corral.bridge.domain import QUIET_INSTRUCTION, Reason
 from corral.bridge.schedules.schedule import (
     RETENTION,
     Schedule,
@@ -84,13 +85,38 @@ def format_paused(schedule: Schedule) -> str:
         why = f" after {schedule.failures} failed runs in a row"
     elif schedule.reason == StopReason.NO_ACCESS:
         why = " because its owner has no access here"
+    how = _explain_resuming(schedule)
+    return f"Schedule `{name}` is paused{why}. {how} It is for: {format_excerpt(schedule)}"
+
+
+def format_moved(schedule: Schedule, *, may_quote: bool) -> str:
+    text = f"Schedule `{schedule.schedule_id}` has moved here from a chat that you left"
+    text += f": {format_timing(schedule)}."
+    if schedule.last_reason == Reason.OWNER_WITHOUT_ACCESS:
+        text += " It did not run when it was last due."
+    if schedule.state == ScheduleState.PAUSED:
+        text += f" {_explain_resuming(schedule)}"
+    return f"{text} It is for: {format_excerpt(schedule)}" if may_quote else text
+
+
+def format_left_behind(schedule: Schedule, due_at: datetime) -> str:
+    """The text of a schedule that has ended is erased."""
+    instant = schedule.recurrence.format_instant(due_at)
+    return (
+        f"Schedule `{schedule.schedule_id}` was due at {instant} in a chat that you left, and did "
+        "not run. Set it again here if you still need it."
+    )
+
+
+def _explain_resuming(schedule: Schedule) -> str:
+    name = schedule.schedule_id
     how = f"Its owner can send `!schedule resume {name}`"
     if schedule.reason == StopReason.ROOM_ADMIN:
         how = f"An admin of this room can send `!schedule resume {name}`"
     elif schedule.owner is None or schedule.paused_by_operator:
         how = f"The operator can run `a2a-bridge schedules resume {name}`"
     limit = "" if schedule.source == Source.CONFIG else f" within {RETENTION.days} days"
-    return f"Schedule `{name}` is paused{why}. {how}{limit}. It is for: {format_excerpt(schedule)}"
+    return f"{how}{limit}."
 
 
 def format_timing(schedule: Schedule) -> str:

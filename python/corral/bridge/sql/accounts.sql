@@ -43,11 +43,20 @@ UPDATE bridge_accounts SET shared_at = statement_timestamp() WHERE user_id = $1;
 -- name: advance
 -- From the position $2 to $3. It fails after a restore, or if another process has moved on.
 UPDATE bridge_accounts
-   SET position = $3, batches = $4, restored = false, has_backlog = false,
+   SET position = $3, batches = batches + $4, restored = false, has_backlog = false,
        first_sync_at = coalesce(first_sync_at, statement_timestamp()),
        synced_at = statement_timestamp()
  WHERE user_id = $1 AND position IS NOT DISTINCT FROM $2
-RETURNING true;
+RETURNING batches;
+
+-- name: mark_unknown
+UPDATE bridge_accounts SET unknown_people = array_append(array_remove(unknown_people, $2), $2)
+ WHERE user_id = $1;
+
+-- name: mark_known
+UPDATE bridge_accounts
+   SET unknown_people = ARRAY(SELECT unnest(unknown_people) EXCEPT SELECT unnest($2::text[]))
+ WHERE user_id = $1 AND unknown_people && $2;
 
 -- name: add_chat
 UPDATE bridge_accounts SET chats_with = array_append(chats_with, $2) WHERE user_id = $1;

@@ -11,6 +11,7 @@ WITH waiting AS MATERIALIZED (
     SELECT room_id, min(seq) AS first FROM waiting GROUP BY room_id
     HAVING min(created_at) < statement_timestamp() - $1::interval
         OR NOT EXISTS (SELECT FROM bridge_accounts WHERE has_backlog)
+       AND NOT EXISTS (SELECT FROM bridge_sync_gaps AS g WHERE g.room_id = waiting.room_id)
        AND NOT EXISTS (SELECT FROM bridge_encrypted_events AS e
                         WHERE e.room_id = waiting.room_id AND outcome IS NULL)
        AND NOT EXISTS (SELECT FROM bridge_delegations AS d

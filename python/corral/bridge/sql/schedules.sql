@@ -127,6 +127,24 @@ UPDATE bridge_schedules
    SET room_id = $3, thread_root = NULL, context_key = NULL, generation = generation + 1
  WHERE room_id = $1 AND ghost = $2 AND state <> 'ended';
 
+-- name: personal
+-- The schedules of the agents $1 that follow a person to a new direct chat. One that has ended
+-- counts until the outcome of its last run is known, and if that was refused.
+SELECT ghost, room_id, CASE WHEN source = 'config' THEN address ELSE owner END AS person,
+       array_agg(schedule_id) AS schedule_ids
+  FROM bridge_schedules
+ WHERE ghost = ANY ($1::text[]) AND (source <> 'config' OR address LIKE '@%')
+   AND (state <> 'ended' OR reason = 'finished'
+        AND (open_job_id IS NOT NULL OR last_reason = 'owner_without_access'))
+ GROUP BY 1, 2, 3;
+
+-- name: follow_person
+-- Move the schedules $1 from room $2 to $3, except those with a run that is not counted yet.
+UPDATE bridge_schedules
+   SET room_id = $3, thread_root = NULL, context_key = NULL, generation = generation + 1
+ WHERE schedule_id = ANY ($1::text[]) AND room_id = $2 AND open_job_id IS NULL
+RETURNING *;
+
 -- name: add_notice
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body, notify)
 VALUES ($1, 'schedule', $2, $3, coalesce($4, ''), $5, $6, $7) ON CONFLICT DO NOTHING;

@@ -39,7 +39,7 @@ CODES: Final[Mapping[Kind, str]] = {
         clock_off disk_missing split_brain txn_id_wedge
         homeserver_unreachable bridge_unreachable hs_token_wrong registration_differs
         catch_up_failing ghost_not_ours join_failing
-        credentials_unreadable login_limited sync_stalled
+        credentials_unreadable login_limited sync_gap sync_stalled
         device_outdated device_unpublished encryption_queue_full encryption_queue_stalled
         schedule_not_started schedule_overdue webhook_approver webhook_room webhook_secret
         gateway_unreachable leg_in_trouble daemon_fault daemon_unreachable source_unhealthy
@@ -114,6 +114,7 @@ CODES: Final[Mapping[Kind, str]] = {
     ): """
         access_open account_shared agent_shared anonymous_access aof_off bridged_users_admitted
         card_not_idempotent card_timeout_mismatch card_version_unlike_setting chat_not_opened
+        invitation_unaccepted person_unknown
         command_needs_shell device_unsigned eviction_on file_exposed not_serving_here
         redis_too_old replicas_unconfirmed secret_readable sender_not_registered
         timeout_mismatch token_in_the_clear url_invalid

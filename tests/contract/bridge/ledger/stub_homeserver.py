@@ -16,6 +16,7 @@ from aiohttp import web
 MEMBER = "m.room.member"
 SYNC_EVENTS = 5  # a sync leaves out a room's earlier events
 PAGE_EVENTS = 4
+POSITIONS = ("since", "from", "to")
 
 
 def refuse(status, errcode):
@@ -79,7 +80,8 @@ class StubHomeserver:
             return refuse(401, "M_UNKNOWN_TOKEN")
         for part, respond in self.responses.items():
             if part in request.path:
-                return respond()
+                response = respond()
+                return await response if asyncio.iscoroutine(response) else response
         body, user = await request.read(), request.query.get("user_id", self.account)
         match re.sub(r"^/_matrix/\w+/\w+/", "", request.path).rstrip("/").split("/"):
             case ["media", "download", _, name]:
@@ -87,7 +89,7 @@ class StubHomeserver:
             case ["upload"]:
                 self.media["upload"] = body
                 found = {"content_uri": "mxc://example.org/upload"}
-            case ["sync"] if not request.query.get("since", "0").isdigit():
+            case _ if not all(request.query.get(key, "0").isdigit() for key in POSITIONS):
                 return refuse(400, "M_UNKNOWN")
             case ["sync"]:
                 found = await self._sync(user, request.query)

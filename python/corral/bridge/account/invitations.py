@@ -1,0 +1,42 @@
+"""The doctor's list of the invitations to direct chats that were not accepted."""
+
+from mautrix.api import Path
+
+from corral.bridge.matrix.addresses import resolve_room
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.matrix.fields import as_dict, as_id, as_list
+from corral.bridge.settings import BridgeSettings
+from corral.core.diagnosis.findings import Finding, warning
+
+
+async def check_invitations(settings: BridgeSettings, client: MatrixRooms) -> list[Finding]:
+    """Somebody who has opened a direct chat of their own needs no invitation."""
+    findings, directory = [], RoomDirectory(client)
+    for agent in settings.agents:
+        account = client.user_id(agent)
+        chats = as_dict(await client.get(agent, Path.v3.user[account].account_data["m.direct"]))
+        for person in settings.list_people(agent):
+            verb = await _describe_answer(client, agent, person, chats.get(person))
+            if not verb or isinstance(await resolve_room(client, directory, agent, person), str):
+                continue
+            text = f"{person} {verb} the invitation from {account}"
+            hint = f"check that user id; its owner can also start a direct chat with {account}"
+            findings.append(warning(f"account {agent}", "invitation_unaccepted", text, hint))
+    return findings
+
+
+async def _describe_answer(
+    client: MatrixRooms, agent: str, person: str, room_ids: object
+) -> str | None:
+    for room_id in filter(None, map(as_id, as_list(room_ids))):
+        for member in as_list(await client.member_events(agent, room_id)):
+            if member.get("state_key") != person:
+                continue
+            before = as_dict(member, "unsigned", "prev_content").get("membership")
+            after = as_dict(member, "content").get("membership")
+            if after == "invite":
+                return "has not accepted"
+            if (before, after) == ("invite", "leave"):
+                return "has declined"
+    return None
