@@ -86,7 +86,7 @@ class Gaps:
                 crashpoint(crashpoints.GAP_STORED)
             for room_id in (gaps | behind) - self._filling:
                 self._filling.add(room_id)
-                self._start(self._fill(room_id, attempts.get(room_id), span))
+                _ = self._start(self._fill(room_id, attempts.get(room_id), span))
         return events
 
     async def _list_rooms_behind(self) -> set[str]:
