@@ -28,10 +28,12 @@ GHOST = ghost_of(AGENT)
 
 
 class AcpChain(ChainStack):
+    runner_settings = ()
+
     def _edit(self, sources):
         self.state = self.base / "agent"
         command = [sys.executable, "-P", acp_scripted.__file__, str(self.state)]
-        self.runner = {"kind": "acp", "command": command}
+        self.runner = {"kind": "acp", "command": command, **dict(self.runner_settings)}
         super()._edit(sources)
         sources["sources"][SOURCE]["progress"] = True
 
@@ -233,3 +235,17 @@ async def test_commands_work_as_replies_and_an_error_keeps_the_text(room):
     await room.final("Started a new conversation")
     await room.ask("fail prompt is too long")
     assert "The first half is done." in (await room.final("send /compact"))["body"]
+
+
+async def test_the_oldest_question_gives_way_to_another_room():
+    class TightChain(AcpChain):
+        runner_settings = (("processes_max", 1),)
+
+    async with TightChain() as chain, NioPerson(chain.person.url, "ann") as person:
+        first, second = [Room(person, await person.room(GHOST)) for _ in range(2)]
+        await first.ask("run evicted")
+        await first.question("evicted")
+        await second.ask("hello")
+        await second.final("echo: hello")
+        await first.final("another conversation needed the agent")
+        assert chain.runs("evicted") == 0
