@@ -40,6 +40,16 @@ in
       description = "The agents of this host.";
     };
 
+    drainOnSwitch = mkOption {
+      type = types.bool;
+      default = true;
+      example = false;
+      description = ''
+        Whether to stop new starts and wait up to five minutes for running turns, before a switch or
+        a changed secret restarts a runner. If false, the restart interrupts them at once.
+      '';
+    };
+
     inherit tamqDirectory;
 
     runtimeDir = mkOption {

@@ -78,6 +78,7 @@ class Host(Described):
     links: dict[str, str] = Field(default_factory=dict)
     commands: dict[str, str] = Field(default_factory=dict)
     warnings: list[str] = Field(default_factory=list)
+    pre_switch_checks: dict[str, str] = Field(default_factory=dict)
     specialisations: dict[str, "Host"] = Field(default_factory=dict)
 
 
@@ -127,6 +128,8 @@ def _add_system(archive: Archive, folder: str, host: Host, ids: Ids) -> None:
         archive.link(f"{folder}sw/bin/{name}", link)
     archive.file(f"{folder}sw/bin/corral-vm", CORRAL_VM.read_bytes(), 0o755)
     archive.file(f"{folder}bin/switch-to-configuration", SWITCH.read_bytes(), 0o755)
+    for name, text in host.pre_switch_checks.items():
+        archive.file(f"{folder}pre-switch-checks/{name}", text.encode())
 
 
 def _add_etc(archive: Archive, folder: str, host: Host, ids: Ids) -> None:

@@ -202,6 +202,33 @@ def restart_from_chat(guest, phone, directory, action):
     phone.check_key()
 
 
+def hold_turn(guest, phone):
+    """Return the reply, which comes once ~/held is deleted."""
+    word = uuid4().hex
+    phone.send("bot", f"touch ~/held; while [ -e ~/held ]; do sleep 0.2; done; echo {word}")
+    guest.machine.wait_for_file(f"{guest.home}/held")
+    return word
+
+
+def restart_in_mid_turn(guest, phone, action):
+    before, reply = read_invocation(guest), hold_turn(guest, phone)
+    printed = guest.run(
+        f"rm -f restart.log; corral service {action} >restart.log 2>&1 & "
+        "until grep -qs 'waiting up to' restart.log; do kill -0 $! || exit 1; sleep 1; done; "
+        "sleep 3; rm ~/held; wait $! && cat restart.log"
+    )
+    assert read_invocation(guest) != before
+    phone.expect(f"^{reply}")
+    return printed
+
+
+def restart_now(guest, phone):
+    known = phone.read()
+    hold_turn(guest, phone)
+    assert "waiting" not in guest.run("corral service restart --now 2>&1; rm ~/held")
+    phone.expect("[Ii]nterrupted", known)
+
+
 def restore_as_another_user(guest, bob):
     guest.run("corral backup ~/for-bob; chmod 700 ~")
     guest.run_as_root(f"mv {guest.home}/for-bob {bob.home}; chown -R bob {bob.home}/for-bob")
@@ -249,8 +276,12 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
         assert install_service(guest, phone) == directory
         add_second_agent(guest, phone, directory)
         boot_without_folder(guest, phone)
+        restart_in_mid_turn(guest, phone, "restart")
+        restart_now(guest, phone)
         for action in ("restart", "install"):
             restart_from_chat(guest, phone, directory, action)
         restore_as_another_user(guest, bob)
         uninstall_from_chat(guest, phone)
         roll_back(guest, phone, old, directory)
+        install_wheel(guest, new)
+        assert "older release" in restart_in_mid_turn(guest, phone, "install")

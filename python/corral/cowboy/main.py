@@ -92,6 +92,17 @@ def strip_aof_zeros(folder: Path) -> None:
         click.echo(repair, err=True)
 
 
+@cli.command(hidden=True)
+@click.argument("agents", nargs=-1, required=True)
+def drain(agents: tuple[str, ...]) -> None:
+    """Stop new starts and wait for running turns. NixOS runs this before it restarts runners."""
+    from corral.cowboy.planned_restart import drain_agents
+
+    settings = settings_of_host()
+    sockets = {agent: settings.control_socket(agent) for agent in agents}
+    drain_agents(sockets, lambda text: click.echo(f"cowboy: {text}", err=True))
+
+
 @cli.command()
 @agent_argument()
 @click.option("--directory", metavar="DIR", help="Start programs there; it may appear later.")

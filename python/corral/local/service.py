@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.http import proxies
+from corral.cowboy import planned_restart
 from corral.local import account_up, hints, nix_store, unit_file, up_options
 from corral.local.config.file import Configuration
 from corral.local.lookup import Purpose, find_deployment
@@ -35,7 +36,8 @@ KEPT: Final = (
 
 def install(argv: Sequence[str]) -> int:
     """`argv` are options of `corral up`. They are saved, because the unit has none."""
-    argv = argv or ["--dir", str(find_deployment(None, Purpose.MANAGE))]
+    if set(argv) <= {"--now"}:
+        argv = [*argv, "--dir", str(find_deployment(None, Purpose.MANAGE))]
     given = up_options.parse(argv, check_agents=False, command_name="service install")
     if given.check or given.processes or given.server or given.agent != AGENT_NAME:
         raise UsageError("a service takes none of PROCESS, --agent, --server and --check")
@@ -70,10 +72,10 @@ def install(argv: Sequence[str]) -> int:
     os.sync()  # systemd does not flush the link that starts the unit at boot
     _warn_of_garbage_collection(configuration, variables)
     _note(f"installed {unit}")
-    return _restart_unit(state)
+    return _restart_unit(state, given.dir, now=given.now)
 
 
-def restart() -> int:
+def restart(*, now: bool = False) -> int:
     """Restart the service, unless it could not start with its configuration and saved variables."""
     directory = unit_file.read_directory()
     hint = f"run `{hints.program()} service install`"
@@ -90,21 +92,39 @@ def restart() -> int:
     passwords = account_up.ask_passwords(configuration.description, directory)
     with nullcontext() if _has_process(state) else lifecycle.locked(directory):
         account_up.store_passwords(passwords)
-    return _restart_unit(state)
+    return _restart_unit(state, directory, now=now)
 
 
-def _restart_unit(state: Mapping[str, str]) -> int:
+def _restart_unit(state: Mapping[str, str], directory: Path, *, now: bool) -> int:
     """Make one job, which systemd completes even if the stop kills this process."""
-    if _has_process(state):
+    if not _has_process(state):
+        _note("starting it …")
+    elif now:
         _note("restarting it, which interrupts running turns …")
     else:
-        _note("starting it …")
+        try:
+            planned_restart.drain_agents(_find_control_sockets(directory), _note)
+        except KeyboardInterrupt:
+            _note("not restarted; new turns start again shortly. To skip the wait, add --now")
+            return 130
+        _note("restarting it …")
     if _is_called_by_service(state):
         _systemctl("restart", "--no-block", UNIT)
         print("The service is restarting.")
         return 0
     _systemctl("restart", UNIT)
     return show_status()
+
+
+def _find_control_sockets(directory: Path) -> dict[str, Path]:
+    """Return those of the agents that run, which corral.toml may no longer list."""
+    sockets = {}
+    for base in (directory, directory / "agents"):  # without and with a bridge
+        for socket in sorted(base.glob("run/*/control.sock")):
+            agent = socket.parent.name
+            if (base / "config" / agent).exists():  # else a killed daemon left it long ago
+                sockets[agent] = socket
+    return sockets
 
 
 def _read_state() -> dict[str, str]:
@@ -257,6 +277,7 @@ def main(argv: Sequence[str]) -> int:
         actions.add_parser("uninstall", help="stop and remove it, but keep its data"),
     ):
         action.add_argument("--dir", type=Path, help="fail if it runs another deployment")
+    actions.choices["restart"].add_argument("--now", action="store_true", help=up_options.NOW_HELP)
     try:
         if argv and argv[0] == "install":
             return install(argv[1:])
@@ -264,7 +285,9 @@ def main(argv: Sequence[str]) -> int:
         installed = unit_file.read_directory()
         if installed and find_deployment(given.dir, Purpose.MANAGE) != installed:
             raise UsageError(f"the service runs {installed}, not {given.dir}")
-        return {"restart": restart, "status": show_status, "uninstall": uninstall}[given.action]()
+        if given.action == "restart":
+            return restart(now=given.now)
+        return {"status": show_status, "uninstall": uninstall}[given.action]()
     except SystemExit as error:
         return 64 if error.code else 0
     except (CorralError, OSError) as error:

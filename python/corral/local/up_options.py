@@ -17,6 +17,7 @@ from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 
 PROCESSES = (REDIS, RUNNER, DAEMON)
+NOW_HELP = "interrupt running turns, instead of waiting up to five minutes for them"
 
 
 def parse(
@@ -120,6 +121,8 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
     add("--save", action="store_true", help="write these options to the deployment's corral.toml")
     add("--check", action="store_true", help="validate and print the configuration, and exit")
     add("--service", action="store_true", help="print no secrets or replies; close registration")
+    if command_name == "service install":
+        add("--now", action="store_true", help=NOW_HELP)
     flags.add_options(parser)
     add = parser.add_argument_group("with Matrix").add_argument
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")

@@ -91,5 +91,6 @@ in
   groups = builtins.mapAttrs (_: g: { inherit (g) gid members; }) config.users.groups;
   tmpfiles = config.systemd.tmpfiles.rules ++ settings;
   inherit (config.boot.kernel) sysctl;
+  checks = config.system.preSwitchChecks;
   packages = map toString packages;
 }

@@ -65,6 +65,7 @@ class Rendered:
     links: dict[str, str]
     commands: dict[str, str]
     warnings: list[str]
+    pre_switch_checks: dict[str, str] = field(default_factory=dict)
     version: int = VERSION
     unit_sha256: dict[str, str] = field(init=False)
 

@@ -63,6 +63,7 @@ def _reduce(evaluated: dict[str, Any], like: Rendered) -> None:
         evaluated[part] = {name: one for name, one in evaluated[part].items() if name in names}
     evaluated["etc"] = [one for one in evaluated["etc"] if one["target"] in like.etc]
     evaluated["sysctl"] = {k: v for k, v in evaluated["sysctl"].items() if k in like.sysctl}
+    evaluated["checks"] = {name: evaluated["checks"][name] for name in like.pre_switch_checks}
     evaluated["tmpfiles"] = [
         line for line in evaluated["tmpfiles"] if line.rstrip() in like.tmpfiles
     ]
@@ -108,7 +109,7 @@ def _rendered(name: str, evaluated: dict[str, Any], outputs: Outputs) -> Rendere
     commands: dict[str, str] = {}
     for package in evaluated["packages"]:
         commands |= outputs.programs(package)
-    for text in [*texts.values(), *evaluated["tmpfiles"]]:
+    for text in [*texts.values(), *evaluated["tmpfiles"], *evaluated["checks"].values()]:
         outputs.need(text)
     return Rendered(
         host=name,
@@ -125,6 +126,7 @@ def _rendered(name: str, evaluated: dict[str, Any], outputs: Outputs) -> Rendere
         files=dict(sorted(outputs.files.items())),
         links=dict(sorted(outputs.links.items())),
         commands=commands,
+        pre_switch_checks=evaluated["checks"],
         warnings=evaluated["warnings"],
     )
 

@@ -13,6 +13,7 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner
 
+from corral.cowboy import planned_restart
 from corral.local import say, unit_file
 from corral.local.backups.outside import list_unusable
 from corral.local.lookup import find_deployment
@@ -190,6 +191,22 @@ def test_the_service_keeps_its_proxy_until_it_is_emptied(served, monkeypatch):
     assert unit_file.read_variables(served)["HTTPS_PROXY"] == "http://127.0.0.1:1"
     run("service install", 1, HTTPS_PROXY="")
     assert "HTTPS_PROXY" not in unit_file.read_variables(served)
+
+
+@pytest.mark.parametrize(("action", "base"), [("install", "agents"), ("restart", ".")])
+def test_ctrl_c_during_the_wait_restarts_nothing_and_now_skips_the_wait(served, action, base):
+    for folder in ("config/scout", "run/scout/control.sock", "run/removed/control.sock"):
+        (served / base / folder).mkdir(parents=True)
+    with mock.patch.object(planned_restart, "ask", side_effect=KeyboardInterrupt) as ask:
+        with running(served) as jobs:
+            assert "not restarted" in run(f"service {action}", 130).stderr
+        assert not jobs
+        os.chdir("..")
+        with running(served) as jobs:
+            run(f"service {action} --now")
+        assert jobs == ["restart corral.service"]
+    asked = [call.args[0] for call in ask.call_args_list]
+    assert asked == [served / base / "run/scout/control.sock"]
 
 
 def test_install_by_an_agent_keeps_the_services_variables(served):

@@ -1,6 +1,7 @@
 #!/bin/bash
-# The guest's switch-to-configuration, in bin/ of a system or specialisation. Like NixOS's, it stops
-# removed and changed units, replaces /etc, starts the units and exits with 4 if one has failed.
+# The guest's switch-to-configuration, in bin/ of a system or specialisation. Like NixOS's, it runs
+# the pre-switch checks for every action. For `switch` and `test` it then stops removed and changed
+# units, replaces /etc, starts the units and exits with 4 if one has failed.
 set -uo pipefail
 export PATH=/usr/sbin:/usr/bin
 
@@ -8,6 +9,15 @@ old=$(readlink -f /run/current-system)
 new=$(readlink -f "$(dirname "$0")/..")
 units=etc/systemd/system
 stop=() reload=() restart=() start=(multi-user.target sockets.target timers.target)
+
+for check in "$new"/pre-switch-checks/*; do
+    if [ -f "$check" ] && [ "${NIXOS_NO_CHECK-}" != 1 ]; then
+        bash -euo pipefail "$check" "$new" "$1" >&2 || exit 1
+    fi
+done
+case $1 in check | boot | dry-activate) exit 0 ;; esac
+
+read_essentials() { grep -Ev '^(X-Reload-Triggers|ExecReload)=' "$1"; }
 
 for file in "$old/$units"/*; do
     unit=${file##*/}
@@ -18,6 +28,8 @@ for file in "$old/$units"/*; do
     case $(systemctl is-active "$unit") in inactive | failed) continue ;; esac
     if [ ! -e "$next" ]; then
         stop+=("$unit")
+    elif [ "$(read_essentials "$file")" = "$(read_essentials "$next")" ]; then
+        reload+=("$unit")
     elif grep -q '^X-ReloadIfChanged=true' "$next"; then
         reload+=("$unit")
     elif grep -q '^X-RestartIfChanged=false' "$next"; then

@@ -19,14 +19,17 @@ TAKE_PORT = (
     "open('/run/port-taken', 'w'); signal.pause()"
 )
 STARTING = "MESSAGE_ID=7d4958e842da4a758f6c1cdc7b36dcc5"  # the wording differs between builds
+HOME = "/var/lib/cowboy-agents/scout"
+RUNNER_PID = "systemctl show --value -p MainPID cowboy-runner-scout"
+IS_DRAINING = "(cowboy status scout || true) | grep 'A restart is pending'"
 SYSTEM = machine.succeed("readlink -f /run/current-system").strip()
 tokens: dict[str, str] = {}
 orders: list[str] = []
 
 
-def switch_command(specialisation: str = "") -> str:
+def switch_command(specialisation: str = "", action: str = "test") -> str:
     system = f"{SYSTEM}/specialisation/{specialisation}" if specialisation else SYSTEM
-    return f"{system}/bin/switch-to-configuration test 2>&1"
+    return f"{system}/bin/switch-to-configuration {action} 2>&1"
 
 
 def sql(user: str, statement: str) -> str:
@@ -79,6 +82,27 @@ def assert_answers(user: str, agent: str = "scout") -> None:
     wait_for_text(user, room, probe.upper())
 
 
+def hold_turn(text: str) -> None:
+    machine.succeed(f"rm -f {HOME}/held; touch {HOME}/hold")
+    say("alice", find_chat("alice", "scout"), text)
+    machine.wait_for_file(f"{HOME}/held")
+
+
+def assert_switch_waits(specialisation: str, held: str) -> None:
+    """The held turn finishes, and the next runner answers a message that arrives meanwhile."""
+    pid, carols_chat = machine.succeed(RUNNER_PID).strip(), find_chat("carol", "scout")
+    switch = f"{switch_command(specialisation)}; echo $? >/run/switched"
+    machine.succeed(f"rm -f /run/switched; systemd-run /bin/sh -c {shlex.quote(switch)}")
+    machine.wait_until_succeeds(IS_DRAINING, timeout=200)
+    say("carol", carols_chat, f"behind {held}")
+    machine.wait_until_succeeds("cowboy turns list scout | grep received", timeout=120)
+    machine.succeed(f"test $({RUNNER_PID}) = {pid}; rm {HOME}/hold")
+    assert machine.wait_until_succeeds("grep . /run/switched", timeout=400) == "0\n"
+    wait_for_text("alice", find_chat("alice", "scout"), held.upper())
+    wait_for_text("carol", carols_chat, f"BEHIND {held.upper()}")
+    assert machine.succeed(RUNNER_PID).strip() != pid
+
+
 def deliver(hook: str) -> str:
     header = f"-H 'Authorization: Bearer the-token-of-the-{hook}'"
     return f"{CURL} {header} -d 'news of {hook}' https://localhost/hooks/{hook} 2>&1"
@@ -112,6 +136,7 @@ with subtest("the host is in use, and its cluster is older than the C library"):
     assert "collation version" in machine.fail(f"{sql('postgres', 'CREATE DATABASE copy')} 2>&1")
 
 with subtest("Corral is enabled: new and existing users get answers, and the host works"):
+    machine.succeed(f"echo first >{GIVEN}/key")
     machine.succeed(switch_command("corral"), timeout=400)
     assert_host_works()
     for name in ("alice", "bob"):
@@ -196,8 +221,20 @@ with subtest("a password that an admin resets, as the guide says, survives a cha
     machine.fail(login_command("alice", "changed"))
     log_in("alice", "reset")
 
+with subtest("a switch that restarts no runner drains nothing"):
+    hold_turn("old key")
+    machine.succeed(switch_command("corral"), timeout=200)
+    for action in ("check", "dry-activate"):
+        machine.succeed(switch_command("trimmed", action), timeout=200)
+    machine.fail(IS_DRAINING)
+
+with subtest("a switch that changes a runner's key or unit lets its turn finish"):
+    machine.succeed(f"echo second >{GIVEN}/key")
+    assert_switch_waits("corral", "old key")
+    hold_turn("old unit")
+    assert_switch_waits("trimmed", "old unit")
+
 with subtest("a removed user loses the agents only if Corral created them"):
-    machine.succeed(switch_command("trimmed"), timeout=400)
     bobs_chat = find_chat("bob", "scout")
     say("bob", bobs_chat, "still here")
     assert_answers("alice")

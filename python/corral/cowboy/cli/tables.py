@@ -48,6 +48,8 @@ def agent_status(report: Fields) -> str:
             printable(f"{fault['check']}: {fault['text']}")
             for fault in report.get("daemon", {}).get("faults", ())
         ]
+        if any(of.get("restart_pending") for of in sources):
+            parts.append("A restart is pending: new turns wait.")
         parts += [_events(of) for of in sources if of.get("events")]
     else:
         parts = [f"agent {agent}: NO STATUS: {printable(error['message'])}"]

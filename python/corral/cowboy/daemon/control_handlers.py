@@ -120,6 +120,7 @@ class ControlHandlers:
             "state": state,
             "healthy": not reason,
             "reason": reason,
+            "restart_pending": engine.shared.is_restart_pending(),
             "error_code": session.fault.code if session.fault else None,
             "last_poll_age_s": self._poll_age_s(session),
             "turns": self._count_turns(engine),

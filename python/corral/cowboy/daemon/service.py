@@ -19,6 +19,7 @@ from corral.core.system.garbage import limit_collections
 from corral.cowboy import crashpoints
 from corral.cowboy.control_socket import ControlServer
 from corral.cowboy.daemon.control_handlers import ControlHandlers
+from corral.cowboy.daemon.drain import Drain
 from corral.cowboy.daemon.lookup_handlers import LookupHandlers
 from corral.cowboy.daemon.post_handlers import PostHandlers
 from corral.cowboy.daemon.reply_handlers import ReplyHandlers
@@ -78,6 +79,7 @@ class Daemon:
         self.runner: RunnerClient | None = None
         self.uuid = ""  # of the ledger, once it is open
         self.started_at = clock_offset_s()
+        self._drain = Drain(self)
 
     async def run(self) -> None:
         """Serve until SIGTERM or SIGINT. Stopping is always safe: open turns resume at startup."""
@@ -97,6 +99,7 @@ class Daemon:
             self.agent, identity.uuid, self.writer, RowCounter(), self.clock,
             self.sources.limits.turns_concurrent_max,
             send=self._send_orders, slot_freed=self._slot_freed,
+            is_restart_pending=self._drain.is_active,
         )  # fmt: skip
         for name, config in self.sources.sources.items():
             engine = self.engines[name] = Engine(shared, name, config)
@@ -104,6 +107,7 @@ class Daemon:
         self._make_runner(identity.uuid)
         operations = ControlHandlers(self)
         handlers = operations.table() | LookupHandlers(self, operations).table()
+        handlers["drain"] = self._drain.renew
         control = ControlServer(self.settings.control_socket(self.agent), handlers)
         replies = self._make_reply_server(operations)
         stop = asyncio.Event()

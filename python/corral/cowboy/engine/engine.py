@@ -43,6 +43,7 @@ CONTENT_MAX_BYTES = 48 * 1024 * 1024  # of large messages in memory; then readin
 UNSENT_MAX_BYTES = 16 * 1024 * 1024  # of large replies that wait for Redis; then no run starts
 PREPARE_MAX_BYTES = 4 * 1024 * 1024  # sent to the runner by one tick, plus one turn
 PREPARE_DELAY_MS = 200  # for the turns beyond that
+PAUSE_CHECK_MS = 500
 NOTES_SHOWN = 20
 SCAN_INTERVAL_MAX_S = 5.0  # between two scans of the pending list
 TRIM_MARKS = 64  # resolution of the watermark history
@@ -83,6 +84,7 @@ class Engine:
         self._timer: asyncio.TimerHandle | None = None
         self._commands: list[Command] = []  # awaiting completion
         self._runner_there = False
+        self._is_paused = False  # by a pending restart, as of the last tick
         self._reset_state()
 
     def _reset_state(self) -> None:
@@ -97,7 +99,7 @@ class Engine:
         While other sources wait, this one gives up slots beyond its fair share as its runs end.
         """
         shared, machine = self.shared, self.machine
-        if machine.turns.reply_bytes >= UNSENT_MAX_BYTES:
+        if machine.turns.reply_bytes >= UNSENT_MAX_BYTES or self._is_paused:
             return 0
         used_by_others = shared.count_used_slots() - machine.turns.slots_used
         waiting = sum(
@@ -293,6 +295,7 @@ class Engine:
         ledger.bind(conn)
         start = (intake.stream_epoch, intake.watermark, intake.last_taken)
         busy = turns.slots_used
+        self._is_paused = self.shared.is_restart_pending()
         batch = turns.begin_tick(self.shared.clock.wall_ms())
         turns.requeue_due(batch.now_ms)
         for event in events:
@@ -324,16 +327,21 @@ class Engine:
         return Tick(sequence, turns.orders, batch.points, fetch, turns.slots_used < busy)
 
     def _load_prepares(self, now_ms: int) -> None:
-        """Load the attachments of the turns to prepare, and delay those beyond the byte limit."""
+        """Load the attachments of the turns to prepare, and delay those that must wait."""
         turns, size = self.machine.turns, 0
         due, turns.orders.prepare = turns.orders.prepare, []
         for turn in due:
-            if size >= PREPARE_MAX_BYTES:
+            if size >= PREPARE_MAX_BYTES or self._waits_for_restart(turn):
                 turns.prepare_again.append((now_ms + PREPARE_DELAY_MS, turn))
                 continue
             self.ledger.load_attachments([turn])
             turns.orders.prepare.append(turn)
             size += len(turn.content or b"") + len(turn.attachments or b"")
+
+    def _waits_for_restart(self, turn: Turn) -> bool:
+        """Answers and cancellations pass, and so does the repeated wake of a live session."""
+        is_new = turn.approval is None and turn.started_at_ms is None
+        return self._is_paused and is_new and turn.id not in self.machine.turns.cancels
 
     def _purge_expired(self, now_ms: int) -> None:
         """Periodically delete a limited batch of expired tombstones and output tails."""
@@ -400,11 +408,13 @@ class Engine:
         return next_id(marks[0][1]) if marks and marks[0][0] <= until_s else ZERO_ID
 
     def _arm_timer(self) -> None:
-        """Schedule a tick for the earliest retry or the next purge."""
+        """Schedule a tick for the earliest retry, the next purge, or the end of a pause."""
         if self._timer is not None:
             self._timer.cancel()
         due_ms = min(self.machine.turns.next_due_ms() or self._purge_at_ms, self._purge_at_ms)
         wait_ms = due_ms - self.shared.clock.wall_ms()
+        if self._is_paused:
+            wait_ms = min(wait_ms, PAUSE_CHECK_MS)
         loop = asyncio.get_running_loop()
         # A clock that jumped back must not delay a retry for ever.
         self._timer = loop.call_later(min(max(wait_ms, 10), 30_000) / 1000, self.schedule_tick)

@@ -147,6 +147,11 @@ class OpenTurns:
         """Excludes turns behind an unanswered question, which must not block other channels."""
         return len(self.dispatched) - len(self.behind_question)
 
+    def list_running(self) -> list[Turn]:
+        """Return the dispatched turns, except those that wait to be offered to the runner again."""
+        delayed = {turn for _, turn in self.prepare_again}
+        return [turn for turn in self.dispatched.values() if turn not in delayed]
+
     def channel_size(self, channel_key: bytes) -> int:
         """Count a channel's waiting and running turns, excluding parked ones."""
         queue = self.queues.get(channel_key)

@@ -27,6 +27,7 @@ class Shared:
     machines: list[TurnMachine] = field(default_factory=list)
     send: Callable[[TurnMachine, Orders], None] = lambda _machine, _orders: None
     slot_freed: Callable[[], None] = lambda: None
+    is_restart_pending: Callable[[], bool] = lambda: False  # then no new turn starts
 
     def count_used_slots(self) -> int:
         return sum(machine.turns.slots_used for machine in self.machines)

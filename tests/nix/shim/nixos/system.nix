@@ -38,6 +38,7 @@ in
       build = option (types.submoduleWith {
         modules = [ { freeformType = types.lazyAttrsOf (types.uniq types.unspecified); } ];
       }) { };
+      preSwitchChecks = option (types.attrsOf types.str) { };
       nixos.release = option types.str lib.trivial.release;
     };
 

@@ -4,9 +4,9 @@ let
   shout.runner = {
     kind = "exec";
     command = [
-      "tr"
-      "a-z"
-      "A-Z"
+      "bash"
+      "-c"
+      "while [ -e $STATE_DIRECTORY/hold ]; do touch $STATE_DIRECTORY/held; sleep 0.2; done; tr a-z A-Z"
     ];
   };
   hook = name: {
@@ -32,7 +32,9 @@ in
       );
     };
     cowboy.agents = {
-      scout = shout;
+      scout = shout // {
+        credentials.key = "/var/lib/given/key";
+      };
       smith = shout;
     };
     a2a-bridge = {

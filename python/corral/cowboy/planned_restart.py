@@ -1,0 +1,114 @@
+"""Before a planned restart, stop new starts and wait for running turns. See `daemon/drain.py`."""
+
+import os
+import re
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from corral.core.clock import mono_s
+from corral.core.errors import CorralError, UsageError
+from corral.core.system.procfs import read_stat
+from corral.cowboy.control_socket import ask
+from corral.cowboy.domain import State, parse_turn_id, session_id
+
+WAIT_MAX_S: Final = 300
+POLL_S: Final = 0.5
+REQUEST_TIMEOUT_S: Final = 5.0
+LEASE_S: Final = 15  # turns start again this long after the caller has died
+FINAL_LEASE_S: Final = 120  # a switch installs the boot loader before it stops the runner
+UNREACHABLE_MAX_S: Final = 15.0  # for a killed daemon to come back
+
+
+@dataclass
+class _Daemon:
+    agent: str
+    socket: Path
+    caller: str | None
+    report: Callable[[str], None]
+    reached_at_s: float
+    can_drain: bool = True
+    error: CorralError | None = None
+    running: int = 0
+
+    @property
+    def is_busy(self) -> bool:
+        if self.error is not None:
+            return mono_s() < self.reached_at_s + UNREACHABLE_MAX_S
+        return self.running > 0
+
+    def poll(self, lease_s: float) -> None:
+        try:
+            self.running = self._renew(lease_s) if self.can_drain else self._count_started()
+        except CorralError as error:
+            self.error = error
+        else:
+            self.error, self.reached_at_s = None, mono_s()
+
+    def _renew(self, lease_s: float) -> int:
+        request = {"op": "drain", "lease_s": lease_s, "caller": self.caller}
+        try:
+            return int(ask(self.socket, request, REQUEST_TIMEOUT_S)["running"])
+        except CorralError as error:
+            if error.code != UsageError.code:
+                raise
+        self.can_drain = False
+        self.report(f"{self.agent} runs an older release, which keeps starting turns")
+        return self._count_started()
+
+    def _count_started(self) -> int:
+        """For the daemons of release 0.4 and earlier."""
+        request, count = {"op": "turns", "state": State.DISPATCHED}, 0
+        for turn in ask(self.socket, request, REQUEST_TIMEOUT_S)["turns"]:
+            source, channel = parse_turn_id(turn["turn_id"])[1], turn["channel"] or ""
+            is_caller = session_id(self.agent, source, channel.encode()) == self.caller
+            count += turn["started_at_ms"] is not None and not is_caller
+        return count
+
+
+def drain_agents(sockets: Mapping[str, Path], report: Callable[[str], None]) -> None:
+    """Return when no agent has a running turn, or after `WAIT_MAX_S`. Restart their runners then.
+
+    `sockets` has each agent's control socket, which a stopped daemon has removed.
+    """
+    caller, deadline_s = _find_calling_session(), mono_s() + WAIT_MAX_S
+    daemons = [
+        _Daemon(agent, socket, caller, report, mono_s())
+        for agent, socket in sockets.items()
+        if os.access(socket, os.F_OK)
+    ]
+    if busy := _poll_all(daemons, LEASE_S):
+        report(f"waiting up to {WAIT_MAX_S // 60} minutes for the turns of {', '.join(busy)} …")
+    while busy and mono_s() < deadline_s:
+        time.sleep(POLL_S)
+        busy = _poll_all(daemons, LEASE_S)
+    _poll_all(daemons, FINAL_LEASE_S)
+    for daemon in daemons:
+        if daemon.error is not None:
+            report(f"cannot wait for {daemon.agent}: {daemon.error.message}")
+        elif daemon.running:
+            report(f"the restart interrupts {daemon.running} of {daemon.agent}'s turns")
+
+
+def _poll_all(daemons: list[_Daemon], lease_s: float) -> list[str]:
+    """Return the busy agents. A daemon that hangs must not let the others' leases expire."""
+    with ThreadPoolExecutor(len(daemons) or 1) as pool:
+        list(pool.map(lambda daemon: daemon.poll(lease_s), daemons))
+    return [daemon.agent for daemon in daemons if daemon.is_busy]
+
+
+def _find_calling_session() -> str | None:
+    """Return the session whose agent runs this command, even with a cleared environment."""
+    pid = os.getpid()
+    with suppress(OSError):
+        while stat := read_stat(pid):
+            with suppress(PermissionError):
+                variables = b"\0" + Path(f"/proc/{pid}/environ").read_bytes()
+                if found := re.search(rb"\0CORRAL_SESSION_ID=(\w+)", variables):
+                    return found[1].decode()
+            pid = stat.ppid
+    return None
