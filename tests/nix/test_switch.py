@@ -1,8 +1,11 @@
 """A changed option restarts or reloads only the units that it affects."""
 
+import subprocess
+from pathlib import Path
+
 import pytest
 
-from tests.nix import hosts
+from tests.nix import hosts, nix
 
 BASE = """{
   services.corral.enable = true;
@@ -64,7 +67,45 @@ def switch(before, after):
     return restarted, changed - restarted
 
 
+def list_drained(folder, before, after, action="switch"):
+    """Run the pre-switch check, with the running system's units in `folder`."""
+    for system, units in (("", before), (f"{folder}/new", after)):
+        Path(f"{system}{folder}").mkdir(parents=True, exist_ok=True)
+        for name, unit in units.items():
+            Path(f"{system}{folder}/{name}.service").write_text(unit["text"])
+    stubs = 'NAMESPACE_UNIT=cowboy-ns.service; systemctl() { :; }; cowboy() { echo "${@:2}"; }\n'
+    script = (nix.ROOT / "modules/cowboy/drain.sh").read_text()
+    script = stubs + script.replace("/etc/systemd/system", str(folder))
+    argv = ["bash", "-c", script, "drain", action, folder / "new"]
+    return subprocess.run(argv, check=True, capture_output=True, text=True).stdout.split()
+
+
+@pytest.mark.parametrize(
+    ("unit", "line", "action", "drained"),
+    [
+        ("cowboy-ns", "Nice=1", "test", ["a", "b"]),
+        ("cowboy-ns", "Nice=1", "boot", []),
+        ("cowboy-runner-a", "Description=Another", "switch", []),
+        ("cowboy-runner-a", "X-RestartIfChanged=false", "switch", []),
+        ("cowboy-runner-b", None, "switch", ["b"]),
+    ],
+)
+def test_only_runners_that_will_stop_are_drained(before, tmp_path, unit, line, action, drained):
+    after = dict(before)
+    text = after.pop(unit)["text"]
+    if line:
+        after[unit] = {"text": f"{text}\n{line}\n"}
+    assert list_drained(tmp_path, before, after, action) == drained
+
+
+def test_the_drain_can_be_turned_off():
+    host = f"[ {BASE} {{ services.cowboy.drainOnSwitch = false; }} ]"
+    assert hosts.one(host, "config.system.preSwitchChecks") == {}
+
+
 @pytest.mark.parametrize("change", CHANGES)
-def test_only_affected_units_restart(before, change):
+def test_only_affected_units_restart(before, change, tmp_path):
     after = hosts.one(f"[ {BASE} {{ services.{change}; }} ]", UNITS)
     assert switch(before, after) == tuple(set(names.split()) for names in CHANGES[change])
+    drained = ["a"] if "cowboy-runner-a" in CHANGES[change][0] else []
+    assert list_drained(tmp_path, before, after) == drained

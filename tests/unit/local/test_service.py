@@ -201,7 +201,7 @@ def test_ctrl_c_during_the_wait_restarts_nothing_and_now_skips_the_wait(served, 
         with running(served) as jobs:
             assert "not restarted" in run(f"service {action}", 130).stderr
         assert not jobs
-        os.chdir("..")
+        os.chdir("../corral")  # `--now` is no flag that needs `--dir`
         with running(served) as jobs:
             run(f"service {action} --now")
         assert jobs == ["restart corral.service"]

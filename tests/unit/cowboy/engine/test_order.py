@@ -134,14 +134,14 @@ def test_a_pending_restart_starts_no_turn_and_resumes_none() -> None:
     world = World(on_interrupt="resume")
     interrupted = world.deliver(channel=b"red")
     world.talk()
-    world.engine.shared.is_restart_pending = lambda: True
+    world.driver.shared.is_restart_pending = lambda: True
     queued = world.deliver(channel=b"blue")
     world.lose_runner(dead=True)
     world.connect_runner()
     world.talk()
     assert world.runner.running == []
     assert world.state(queued) is State.RECEIVED
-    world.engine.shared.is_restart_pending = lambda: False
+    world.driver.shared.is_restart_pending = lambda: False
     world.later(1_000)
     world.talk()
     assert set(world.runner.running) == {world.turn(entry).id for entry in (interrupted, queued)}
