@@ -143,6 +143,7 @@ def test_a_pending_restart_starts_no_turn_and_resumes_none() -> None:
     assert world.state(queued) is State.RECEIVED
     world.driver.shared.is_restart_pending = lambda: False
     world.later(1_000)
+    world.tick()
     world.talk()
     assert set(world.runner.running) == {world.turn(entry).id for entry in (interrupted, queued)}
     world.finish()

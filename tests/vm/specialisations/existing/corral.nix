@@ -6,7 +6,7 @@ let
     command = [
       "bash"
       "-c"
-      "while [ -e $STATE_DIRECTORY/hold ]; do touch $STATE_DIRECTORY/held; sleep 0.2; done; tr a-z A-Z"
+      "cd $STATE_DIRECTORY; while [ -e hold ]; do touch held; sleep 0.2; done; tr a-z A-Z"
     ];
   };
   hook = name: {

@@ -2,6 +2,8 @@
 {
   imports = [ ./corral.nix ];
   services.corral.public.users.alice.passwordFile = "/var/lib/given/alice";
-  services.cowboy.agents.scout.resources.tasksMax = 500;
-  services.cowboy.agents.smith.enable = false;
+  services.cowboy.agents = {
+    scout.resources.tasksMax = 500;
+    smith.enable = false;
+  };
 }
