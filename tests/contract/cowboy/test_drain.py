@@ -64,8 +64,11 @@ async def test_neither_a_question_nor_a_message_behind_it_holds_the_restart(hous
     assert "interrupts" not in (await house.cowboy("drain", AGENT)).err
     await house.stop()
     await house.start()
+    await chat.entries(question.in_reply_to, "progress")  # the producer is told unasked
     assert (await chat.reply(behind)).content == b"echo: behind"
-    assert (await chat.answer(question, "yes")).outcome == "approval_expired"
+    notice = await chat.answer(question, "yes")
+    assert notice.outcome == "approval_expired"
+    assert b"restarted" in notice.content
 
 
 async def test_a_killed_daemon_continues_the_drain(house, tmp_path):
