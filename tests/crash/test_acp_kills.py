@@ -1,7 +1,10 @@
 """SIGKILL around ACP sessions and approvals: one reply per entry, and no tool runs twice."""
 
+import re
+
 import pytest
 
+from corral.local.servers.wait import until_true
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from tests.contract.agents import Chat, house_with, lines, scripted
 from tests.harness.armed import alive
@@ -26,12 +29,14 @@ async def test_the_runner_dies_at_every_point(tmp_path):
             assert (await chat.say(prompt)).outcome == "interrupted"
         stale = await chat.say("run undelivered")
         assert (await chat.answer(stale, "yes")).outcome == "interrupted"
+        notice = await chat.answer(await chat.say("run untold"), "yes")
+        assert re.search(rb"\n\nStarted, result unknown: `.*untold`", notice.content)
         question = await chat.say("run approved")
         assert (await chat.answer(stale, "yes")).outcome == "approval_expired"
         assert lines(tmp_path / "ran") == []
         assert (await chat.answer(question, "yes")).outcome == "interrupted"
         history = await chat.say("history")
-        assert history.content == b"run unasked | run undelivered | run approved"
+        assert history.content == b"run unasked | run undelivered | run untold | run approved"
         assert (await chat.say("!model large")).outcome == "interrupted"
         assert (await chat.say("config")).content == b"large default"
         assert lines(tmp_path / "ran") == ["approved"]
@@ -61,6 +66,23 @@ async def test_question_and_answer_survive_the_daemon_and_redis(tmp_path, prompt
         await assert_one_reply_each(house)
         assert sorted(house.kills()) == sorted(points)
         assert lines(tmp_path / "outcomes") == [outcome]
+
+
+@pytest.mark.parametrize(("policy", "outcome"), [("notify", "interrupted"), ("hold", "held")])
+async def test_an_automatic_approval_is_listed_and_then_erased(tmp_path, policy, outcome):
+    arms = {
+        RUNNER: in_turn(["runner.acp.approved"]),
+        DAEMON: in_turn(["cowboy.replying.committed"]),
+    }
+    runner = scripted(tmp_path) | {"permissions": "allow"}
+    async with house_with(runner, arms, on_interrupt=policy) as house:
+        await house.start()
+        notice = await Chat(house).say("run deploy")
+        assert (notice.outcome, len(house.kills())) == (outcome, 2)
+        assert re.search(rb"\n\nStarted, result unknown: `.*deploy`", notice.content)
+        assert lines(tmp_path / "ran") == []
+        (lists,) = house.topology.state_dir.glob("*/channels/work-*/a2a")
+        await until_true(lambda: not any(lists.iterdir()), 20, "the list's erasure")
 
 
 async def test_resume_repeats_a_prompt_but_never_an_approval(tmp_path):

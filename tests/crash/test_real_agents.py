@@ -16,6 +16,7 @@ from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.cowboy import presets
 from corral.local.say import related
 from corral.local.servers.matrix_client import shown
+from corral.local.servers.wait import until_true
 from corral.local.stack.bridge import ghost_of
 from corral.local.stack.cowboy import REDIS, RUNNER
 from tests.contract.agents import Chat, files_of, house_with, lines
@@ -186,6 +187,26 @@ async def test_the_model_learns_that_an_expired_question_was_not_refused(lab, ag
         await chat.say(f"continue, {agent}")
         assert "The user did not refuse it" in lab.read_notes(f"continue, {agent}")
         assert not mark.exists()
+
+
+@pytest.mark.parametrize("agent", AGENTS)
+@pytest.mark.parametrize("end", ["interrupted", "timeout"])
+async def test_a_notice_names_the_running_command(lab, agent, end):
+    settings = {"working_directory": str(lab.work), "permissions": "allow"}
+    settings |= {"turn_timeout_s": 25} if end == "timeout" else {}
+    async with house_with(runner_for(lab, agent) | settings) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat, command = Chat(house), f"touch {agent}-{end}; sleep 60"
+        entry = await chat.send("RUN{{" + command + "}} ESCALATE THEN{{ok}} HOLD{{never}}")
+        if end == "interrupted":
+            await until_true((lab.work / f"{agent}-{end}").exists, PATIENCE_S, "the command")
+            await house.slay(RUNNER)
+            await house.start(RUNNER)
+        notice = await chat.reply(entry)
+        assert notice.outcome == end
+        listed = rf"\n\nStarted, result unknown: `[^`]*{command}[^`]*`\. There may be more\."
+        assert re.search(listed, notice.content.decode()), notice.content
 
 
 def call(tool, **arguments):

@@ -202,6 +202,7 @@ def format_status(jobs: Sequence[Mapping[str, Any]]) -> str:
     lines = [
         f"{number}. {job['ghost']} for `{job['sender'].replace('`', '')}`: "
         f"{_STATES.get(job['state'], 'working')} ({job['age_s']:.0f} s old)"
+        + (f". {job['step']}" if job.get("step") else "")
         for number, job in enumerate(jobs, 1)
     ]
     return "\n".join(["Open requests:", *lines]) if jobs else "No open requests in this room."

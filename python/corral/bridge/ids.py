@@ -22,6 +22,7 @@ class Stage(StrEnum):
     PRIMARY = "primary"  # the direct reply, or the placeholder
     EDIT = "edit"  # replaces the placeholder with the result
     PARTIAL = "partial"  # an edit of the placeholder with the output so far
+    PROGRESS = "progress"  # a direct chat's progress message, and its last edit
     PART = "part"  # a further part of a long reply
     ARTIFACT = "artifact"
     NOTICE = "notice"  # of a job that was denied at admission

@@ -292,8 +292,8 @@ class BridgeSettings(ServiceSettings):
     )
     plain_direct_chats: bool = Field(
         default=True,
-        description="Answer in direct chats with plain messages: no quote, placeholder, progress "
-        "or partial output.",
+        description="Answer in direct chats with plain messages: no quote, placeholder or partial "
+        "output, and one progress message after a minute.",
     )
     pin_placeholders: bool = Field(
         default=False, description="Pin the placeholders of running jobs."

@@ -166,6 +166,7 @@ APPROVAL_FIELD = "corral_approval"
 EXPIRES_FIELD = "corral_expires_at_ms"
 COST_FIELD = "corral_cost_micros"
 HEARD_FIELD = "corral_heard"  # only in the ledger: in the outbox, it begins `content`
+WORK_FIELD = "corral_work"  # likewise: it follows the first paragraph of a notice
 CHAT_KEY = b"corral_chat"
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it
 LARGE_BYTES = 32 * 1024  # from this size, a message or reply counts against the byte limits

@@ -94,6 +94,7 @@ ACP = (
     "runner.acp.session.committed",
     "runner.acp.asked",
     "runner.acp.decided",
+    "runner.acp.approved",
     "runner.acp.prompt.ended",
     "runner.acp.chosen",
 )

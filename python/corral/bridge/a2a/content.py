@@ -10,6 +10,7 @@ from typing import Final
 from corral.bridge.a2a.chunks import Joining, join_texts
 from corral.bridge.ports import Artifact, TaskView
 from corral.core.text import storable
+from corral.core.wire.a2a import WORK_ENDING
 
 INLINE_TEXT_MAX_BYTES: Final = 64 * 1024  # of all artifacts together; the rest becomes files
 INLINE_DATA_MAX_BYTES: Final = 8 * 1024
@@ -74,6 +75,12 @@ def status_text(view: TaskView) -> str:
 def partial_output(view: TaskView) -> str:
     """The text of the task's artifacts so far."""
     return compose_reply("", [part for part in view.artifacts if not _in_status(part)])[0]
+
+
+def find_work_list(view: TaskView) -> str:
+    """The line in which the notice of an interruption lists what was done, if it has one."""
+    line = view.text.strip().rpartition("\n")[2]
+    return line if line.endswith(WORK_ENDING) else ""
 
 
 def question_text(view: TaskView) -> str:

@@ -87,6 +87,8 @@ class Job:
     aside_to: str | None = None  # the job during whose approval it was written
     aside_generation: int | None = None  # that job's question
     repeats_work: bool = False  # it retries a job that may have reached the agent
+    step: str | None = None  # Markdown on what the agent is doing
+    progress_event_id: str | None = None  # of a direct chat's message; empty: possibly sent
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

@@ -168,6 +168,12 @@ class LeasedJob:
     async def record_primary_event(self, event_id: str) -> None:
         await self.change("primary_sent", event_id)
 
+    async def record_step(self, step: str | None) -> None:
+        await self.change("step", step)
+
+    async def record_progress_event(self, event_id: str) -> None:
+        await self.change("progress_sent", event_id)
+
     async def set_unconfirmed_edit(self, txn_id: str | None) -> None:
         await self.change("partial_edit", txn_id)
 

@@ -28,6 +28,7 @@ SELECT d.job_id FROM bridge_delegations AS d
       WHERE terminal_at IS NULL AND job_id <> d.job_id
         AND (coalesce(moved_to, room_id), ghost) = (room.id, d.ghost)
         AND (state = 'reply_pending' OR (placeholder AND primary_event_id IS NULL)
+             OR progress_event_id = ''
              OR EXISTS (SELECT FROM bridge_delegation_controls
                          WHERE job_id = other.job_id AND state = 'prepared'
                            AND kind IN ('question', 'progress')))

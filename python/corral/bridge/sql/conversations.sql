@@ -243,7 +243,7 @@ SELECT event_id, ghost, sender, room_id, true FROM done
 ON CONFLICT DO NOTHING;
 
 -- name: room_status
-SELECT ghost, state,
+SELECT ghost, state, step,
        CASE WHEN origin = 'message' THEN sender ELSE origin || ' ' || origin_name END AS sender,
        extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
   FROM bridge_delegations

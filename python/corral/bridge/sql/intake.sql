@@ -48,7 +48,7 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                                           OR c.terminal_at IS NULL)),
                'ours', (SELECT array_agg(event_id) FROM bridge_delegation_controls AS c
                          WHERE c.job_id = d.job_id AND c.event_id IS NOT NULL)
-                       || primary_event_id,
+                       || coalesce(primary_event_id, nullif(progress_event_id, '')),
                'merged', ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id),
                'controls', (SELECT count(*) FROM bridge_delegation_controls AS c
                              WHERE c.job_id = d.job_id),

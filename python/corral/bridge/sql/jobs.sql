@@ -293,6 +293,19 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND primary_event_id IS NULL
 RETURNING *;
 
+-- name: step
+UPDATE bridge_delegations
+   SET generation = generation + 1, step = $4
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
+RETURNING *;
+
+-- name: progress_sent
+-- $4: empty before the message is sent, and then its event id.
+UPDATE bridge_delegations
+   SET generation = generation + 1, progress_event_id = $4
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND coalesce(progress_event_id, '') = ''
+RETURNING *;
+
 -- name: partial_edit
 -- $4: the edit's transaction id before it is sent, and NULL after the homeserver has confirmed it.
 UPDATE bridge_delegations

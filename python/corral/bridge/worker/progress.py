@@ -1,5 +1,7 @@
 """Show a running task: status messages in the thread, partial output in the placeholder.
 
+A direct chat has neither. After a minute it gets one progress message, which is edited in place.
+
 Partial output is best effort and is not stored. The final reply replaces it. Clients show the
 newest edit, so each edit is confirmed before the next one is sent.
 """
@@ -12,17 +14,22 @@ from typing import Final
 from corral.bridge import crashpoints
 from corral.bridge.a2a import content
 from corral.bridge.ids import Stage
+from corral.bridge.matrix import resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
-from corral.bridge.ports import TaskView
+from corral.bridge.ports import Problem, Sent, TaskView
 from corral.bridge.worker import controls, send_event
 from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.steps import SILENT, Silence, format_step
 from corral.core.crashpoints import crashpoint
 
 PARTIAL_KEY: Final = "corral.partial"  # marks an edit that is not the final reply
 PARTIAL_MAX_CHARS: Final = 4_000
 INTERVAL_SHARE: Final = 0.05  # of the task's age: an hour of output is about 110 edits
 FAILURE_BACKOFF_S: Final = 30.0
+MESSAGE_AFTER_S: Final = 60.0
+MESSAGE_INTERVAL_MAX_S: Final = 30.0
+ENDED: Final = "No longer working on this."
 
 
 class Progress:
@@ -33,12 +40,35 @@ class Progress:
         self._statuses: set[str] = set()
         self._shown = ""
         self._next_edit = -math.inf
+        self._silence = Silence(machine)
 
     async def show(self, view: TaskView, age_s: float) -> None:
-        """Post the task's new status and output, once it has a placeholder."""
-        run = self._run
-        if run.job.primary_event_id is None or not run.homeserver.has_spare_rate(run.job.ghost):
+        """Record the task's step for `!status`, and post what is new."""
+        run, step, silence = self._run, "", ""
+        if run.policy.limits.progress_posts_max:
+            silence = await self._silence.describe(view, age_s)
+            step = f"{format_step(view.text)} {silence}".strip()
+        if step != (run.job.step or ""):
+            await run.lease.record_step(step or None)
+        if not run.homeserver.has_spare_rate(run.job.ghost):
             return
+        if run.job.primary_event_id is not None:
+            await self._show_at_placeholder(view, silence, age_s)
+        elif await self._is_message_due(age_s):
+            interval_s = min(age_s * INTERVAL_SHARE, MESSAGE_INTERVAL_MAX_S)
+            await self._update(f"{PLACEHOLDER}\n\n{step}".strip(), interval_s)
+
+    async def _is_message_due(self, age_s: float) -> bool:
+        """`age_s` starts again with each answer, but the minute does not."""
+        job, policy = self._run.job, self._run.policy
+        is_wanted = job.plain and not job.quiet and policy.limits.progress_posts_max
+        if not is_wanted or age_s < min(policy.placeholder_after_s, MESSAGE_AFTER_S):
+            return False
+        clocks = await self._run.lease.read_clocks()
+        return (clocks.since_prepared_s or age_s) >= MESSAGE_AFTER_S
+
+    async def _show_at_placeholder(self, view: TaskView, silence: str, age_s: float) -> None:
+        run = self._run
         status, posts_max = view.text.strip(), run.policy.limits.progress_posts_max
         if status and status not in self._statuses and len(self._statuses) < posts_max:
             self._statuses.add(status)
@@ -48,32 +78,80 @@ class Progress:
         pieces = (
             piece[:PARTIAL_MAX_CHARS].rstrip() for piece in (content.partial_output(view), activity)
         )
-        await self._edit_placeholder("\n\n".join(filter(None, pieces)), age_s)
+        text = "\n\n".join(filter(None, pieces))
+        if text:
+            text += "\n…" if text.endswith(("```", "~~~")) else " …"
+        if silence or SILENT in self._shown:
+            text = f"{text or PLACEHOLDER}\n\n{silence}".rstrip()
+        if text and run.policy.partial_output_interval_s:
+            await self._update(text, age_s * INTERVAL_SHARE)
 
-    async def _edit_placeholder(self, text: str, age_s: float) -> None:
-        """Put `text` into the placeholder, if it has changed and the rate limit allows."""
+    async def _update(self, text: str, interval_s: float) -> None:
+        """Show `text`, if it has changed and the previous interval has passed."""
         run, now = self._run, asyncio.get_running_loop().time()
-        interval_s, primary = run.policy.partial_output_interval_s, run.job.primary_event_id
-        if not interval_s or primary is None or text in {"", self._shown} or now < self._next_edit:
+        if text == self._shown or now < self._next_edit:
             return
         room = await run.homeserver.directory.get(run.job.room_id)
         if not isinstance(room, Room) or room.bridged:  # networks limit the number of edits
             return
-        unconfirmed = run.job.partial_txn_id
-        txn_id = unconfirmed or send_event.event_txn_id(run, Stage.PARTIAL, run.job.generation)
-        more = "\n…" if text.endswith(("```", "~~~")) else " …"
-        await run.lease.set_unconfirmed_edit(txn_id)
         try:
-            await _post_partial_edit(run, txn_id, text + more, required=False)
-        except send_event.Undeliverable as error:
-            if error.code == "limited" and not unconfirmed:  # it is known not to be in the room
-                await run.lease.set_unconfirmed_edit(None)
-            self._next_edit = now + max(interval_s, FAILURE_BACKOFF_S)
-            return
-        crashpoint(crashpoints.PARTIAL_SENT)
-        await run.lease.set_unconfirmed_edit(None)
-        self._shown = "" if unconfirmed else text  # a reused id may have kept its first text
-        self._next_edit = now + max(interval_s, age_s * INTERVAL_SHARE)
+            send = _edit_message if _find_edited(run) else _post_message
+            self._shown = text if await send(run, text) else ""
+        except send_event.Undeliverable:
+            interval_s = FAILURE_BACKOFF_S
+        self._next_edit = now + max(interval_s, run.policy.partial_output_interval_s)
+
+
+def _find_edited(run: JobRun) -> str:
+    return run.job.progress_event_id or run.job.primary_event_id or ""
+
+
+async def _post_message(run: JobRun, text: str) -> bool:
+    """Return whether the room is known to show `text`: a reused id may keep its first text."""
+    is_first = run.job.progress_event_id is None
+    txn_id, where = send_event.event_txn_id(run, Stage.PROGRESS), send_event.reply_place(run)
+    message = {
+        **run.contents.answer(where, text, failed=False, our_id=txn_id)[0],
+        PARTIAL_KEY: True,
+    }
+    await run.lease.record_progress_event("")
+    event_id = await send_event.post_message(run, txn_id, message, required=False)
+    crashpoint(crashpoints.PROGRESS_SENT)
+    await run.lease.record_progress_event(event_id)
+    return is_first
+
+
+async def _edit_message(run: JobRun, text: str) -> bool:
+    """Return whether the room is known to show `text`."""
+    unconfirmed = run.job.partial_txn_id
+    txn_id = unconfirmed or send_event.event_txn_id(run, Stage.PARTIAL, run.job.generation)
+    await run.lease.set_unconfirmed_edit(txn_id)
+    try:
+        await _post_partial_edit(run, txn_id, text, required=False)
+    except send_event.Undeliverable as error:
+        if error.code == "limited" and not unconfirmed:  # it is known not to be in the room
+            await run.lease.set_unconfirmed_edit(None)
+        raise
+    crashpoint(crashpoints.PARTIAL_SENT)
+    await run.lease.set_unconfirmed_edit(None)
+    return not unconfirmed
+
+
+async def close_message(run: JobRun) -> None:
+    """After the result, edit a direct chat's progress message so that it claims no more work."""
+    job = run.job
+
+    async def search() -> Sent | Problem | None:
+        txn_id = send_event.event_txn_id(run, Stage.PROGRESS)
+        age_s = (await run.lease.read_clocks()).since_created_s
+        return await resend.find_sent(run.homeserver.client, job.ghost, job.room_id, txn_id, age_s)
+
+    with contextlib.suppress(send_event.Undeliverable):
+        if job.progress_event_id == "" and (sent := await send_event.retry_request(run, search)):
+            await run.lease.record_progress_event(sent.event_id)
+        if run.job.progress_event_id:
+            txn_id = send_event.event_txn_id(run, Stage.PROGRESS, 1)
+            await _post_partial_edit(run, txn_id, ENDED, required=True)
 
 
 async def confirm_partial_edit(run: JobRun) -> None:
@@ -86,6 +164,6 @@ async def confirm_partial_edit(run: JobRun) -> None:
 
 
 async def _post_partial_edit(run: JobRun, txn_id: str, text: str, *, required: bool) -> None:
-    where, primary = send_event.reply_place(run), run.job.primary_event_id or ""
-    edit = run.contents.edit(where, primary, text, failed=False, our_id=txn_id)[0]
+    where, edited = send_event.reply_place(run), _find_edited(run)
+    edit = run.contents.edit(where, edited, text, failed=False, our_id=txn_id)[0]
     await send_event.post_message(run, txn_id, {**edit, PARTIAL_KEY: True}, required=required)

@@ -39,6 +39,7 @@ async def deliver_result(run: JobRun) -> None:
         await _post_result(run)
     except Undeliverable as error:
         await _post_failure_notice(run, error)
+    await progress.close_message(run)
     await controls.unpin_placeholder(run)
     crashpoint(crashpoints.FINISHING)
     await run.lease.finish()
@@ -125,6 +126,10 @@ def _first_txn_id(run: JobRun) -> str:
 
 def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
     """Return None if the reason's own notice says everything."""
+    if reason is Reason.TASK_INTERRUPTED and job.result:
+        notice = NOTICES[reason].removesuffix(HOW_TO_RETRY).rstrip()
+        offer = HOW_TO_RETRY if job.has_event and not job.held else ""
+        return "\n\n".join(filter(None, (notice, job.result, note, offer)))
     if job.held and reason in RETRYABLE:
         return NOTICES[reason].removesuffix(HOW_TO_RETRY)
     offer = RETRY_OFFER if job.retryable and job.has_event else ""

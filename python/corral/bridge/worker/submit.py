@@ -226,7 +226,7 @@ async def finish_if_done(
     requests, artifacts = split_requests(view.artifacts if shown else ())
     text, files = content.compose_reply(view.text, artifacts) if shown else ("", ())
     if reason is Reason.TASK_FAILED and view.notice in a2a.INTERRUPTED_OUTCOMES:
-        reason, text = Reason.TASK_INTERRUPTED, ""
+        reason, text = Reason.TASK_INTERRUPTED, content.find_work_list(view)
     elif reason is Reason.TASK_FAILED and view.notice:
         reason = Reason.RUN_FAILED
         text = await explain_reset(run, text)

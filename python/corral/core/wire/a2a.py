@@ -30,6 +30,7 @@ IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metada
 NOTICE_KEY: Final = "urn:corral:a2a:notice:1"
 INTERRUPTED_OUTCOMES: Final = ("interrupted", "poisoned")  # the agent may have done any part
 # In a task's metadata: `{"amount": …}`, and `"pending": true` while an ended task may add more.
+WORK_ENDING: Final = "There may be more."  # ends the line of a notice that lists what was done
 HELD_OUTCOME: Final = "held"  # the notice of a working task that waits for an operator
 COST_KEY: Final = "urn:corral:a2a:cost:1"
 

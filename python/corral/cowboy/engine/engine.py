@@ -167,8 +167,8 @@ class Engine:
             case Late() if self.verified:  # the runner repeats it
                 crashpoint(crashpoints.LATE_RECEIVED)
                 self.post(lambda: late_turns.accept_from_runner(self.machine, self.ledger, event))
-            case RunState(turn, attempt, phase, outcome):
-                self.post(lambda: self.machine.on_run_state(turn, attempt, phase, outcome))
+            case RunState(turn, attempt, phase, outcome, work):
+                self.post(lambda: self.machine.on_run_state(turn, attempt, phase, outcome, work))
 
     def _report_withdrawal(self, turn_id: str, approval: bytes) -> None:
         _, _, epoch, entry = parse_turn_id(turn_id)

@@ -23,6 +23,7 @@ from corral.cowboy.domain import (
     HEARD_FIELD,
     REPLY_OUTCOMES,
     TERMINAL,
+    WORK_FIELD,
     Ack,
     Kind,
     Outcome,
@@ -215,7 +216,7 @@ class TurnMachine:
             elif cancelled:
                 self.finish_cancellation(turn, result.cost_micros)
             else:
-                self.apply_interrupt_policy(turn)
+                self.apply_interrupt_policy(turn, result.work)
             return
         if result.outcome == RunOutcome.SESSION_ENDED:
             self.apply_interrupt_policy(turn)
@@ -240,6 +241,8 @@ class TurnMachine:
             fields[COST_FIELD] = b"%d" % result.cost_micros
         if result.heard:
             fields[HEARD_FIELD] = result.heard
+        if result.work:
+            fields[WORK_FIELD] = result.work
         if fields:
             self._add_reply_fields(turn, fields)
         tails = {"stdout": result.stdout_tail, "stderr": result.stderr_tail}
@@ -263,7 +266,12 @@ class TurnMachine:
             self.batch.progress[turn] = (b"", b"", approval)
 
     def on_run_state(
-        self, turn_id: str, attempt: int, phase: RunPhase, result: RunResult | None
+        self,
+        turn_id: str,
+        attempt: int,
+        phase: RunPhase,
+        result: RunResult | None,
+        work: bytes = b"",
     ) -> None:
         """Apply the run state that the runner reports after a reconnection."""
         turn = self.find_dispatched(turn_id, attempt)
@@ -283,7 +291,9 @@ class TurnMachine:
             # and repeating the attempt resends the same idempotent wake.
             self.turns.orders.prepare.append(turn)
         else:
-            self.apply_interrupt_policy(turn)
+            self.apply_interrupt_policy(turn, work)
+            if work:
+                self.turns.orders.forget.append((turn_id, attempt))
 
     def redispatch_unstarted(self, turn: Turn) -> None:
         """The run executed nothing: dispatch it again, unless it was cancelled."""
@@ -301,10 +311,12 @@ class TurnMachine:
         turn.attempt += 1
         self.turns.orders.prepare.append(turn)
 
-    def apply_interrupt_policy(self, turn: Turn) -> None:
+    def apply_interrupt_policy(self, turn: Turn, work: bytes = b"") -> None:
         """The run is over and its outcome unknown: the source's policy decides."""
         self.turns.mark_changed(turn)
         turn.transition(State.INTERRUPTED)
+        if work:
+            self._add_reply_fields(turn, {WORK_FIELD: work})
         self.batch.increment("interrupted")
         self.batch.points.add(crashpoints.INTERRUPTED)
         if turn.id in self.turns.cancels:

@@ -14,6 +14,7 @@ from corral.cowboy.domain import (
     HEARD_FIELD,
     METADATA_FIELDS,
     NOTICES,
+    WORK_FIELD,
     Ack,
     Outcome,
     Slot,
@@ -30,6 +31,7 @@ PROGRESS_BACKLOG_MAX = 16  # packets; progress is dropped while more than this w
 _WITH_TEXT_SO_FAR = frozenset(
     {Outcome.AGENT_ERROR, Outcome.EXIT_NONZERO, Outcome.LIMIT_EXCEEDED, Outcome.TIMEOUT}
 )
+_IN_CONTENT = (HEARD_FIELD, WORK_FIELD)
 NOTE_LEVELS = {"empty": "info", "duplicate": "info"}
 
 _log = logs.get("cowboy.outgoing")
@@ -77,11 +79,12 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
     if turn.slot is Slot.REPLY:
         content = turn.body or b""
     elif turn.outcome is Outcome.APPROVAL_EXPIRED and turn.detail:
-        content = CLOSED.format(reason=turn.detail)
+        content = CLOSED.format(reason=turn.detail) + _format_work(turn)
     else:
         content = NOTICES[turn.outcome] if turn.outcome else ""
         if turn.detail:
             content = f"{content} ({turn.detail})"
+        content += _format_work(turn)
         if turn.body and turn.outcome in _WITH_TEXT_SO_FAR:
             content = f"{content}\n\nIts text so far:\n\n".encode() + turn.body
     if turn.reply_fields and (heard := turn.reply_fields.get(HEARD_FIELD)):
@@ -96,9 +99,15 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
     ]  # fmt: skip
     if turn.reply_fields:
         for pair in turn.reply_fields.items():
-            if pair[0] == COST_FIELD or (turn.slot is Slot.REPLY and pair[0] != HEARD_FIELD):
+            if pair[0] == COST_FIELD or (turn.slot is Slot.REPLY and pair[0] not in _IN_CONTENT):
                 strings += pair
     return strings
+
+
+def _format_work(turn: Turn) -> str:
+    """Never on a notice's first line, which readers store as its cause."""
+    work = (turn.reply_fields or {}).get(WORK_FIELD)
+    return f"\n\n{work.decode(errors='replace')}" if work else ""
 
 
 def progress_fields(

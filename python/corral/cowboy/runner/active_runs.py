@@ -243,6 +243,8 @@ class RunTable:
             crashpoint(FORGET_DONE)
         else:
             _log.warning("forget_ignored", turn_id=turn, attempt=attempt, why="it is not over")
+        if turn not in self._entries:
+            self._starter.forget_work(turn)
 
     def _drop(self, turn: str, entry: _Entry) -> None:
         del self._entries[turn]
@@ -273,18 +275,20 @@ class RunTable:
     def _send_result(self, turn: str, entry: _Entry) -> None:
         result = entry.result
         if result is None:
-            self._send(RunState(turn, entry.attempt, entry.state, None))
+            self._send_state(turn, entry.attempt)
         else:
             self._send(Finished(turn, entry.attempt, result))
             crashpoint(RESULT_SENT)
 
     def _send_state(self, turn: str, attempt: int) -> None:
         entry = self._find(turn, attempt)
-        if entry is not None:
+        if entry is not None and entry.state is not RunPhase.UNKNOWN:
             self._send(RunState(turn, attempt, entry.state, entry.result))
             if entry.result is not None:
                 crashpoint(RESULT_SENT)
         elif self._never_went.get(turn) == attempt:
             self._send(RunState(turn, attempt, RunPhase.NEVER_WENT, None))
         else:
-            self._send(RunState(turn, attempt, RunPhase.UNKNOWN, None))
+            self._send(
+                RunState(turn, attempt, RunPhase.UNKNOWN, None, self._starter.read_work(turn))
+            )

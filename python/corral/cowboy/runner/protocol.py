@@ -89,6 +89,7 @@ class RunResult:
     stderr_tail: bytes = field(default=b"", compare=False, repr=False)
     cost_micros: int = 0  # in millionths of the currency that the agent reports
     heard: bytes = field(default=b"", repr=False)  # begins the reply or notice to audio
+    work: bytes = field(default=b"", repr=False)  # lists the tool calls of an unfinished prompt
 
     @property
     def blank(self) -> bool:
@@ -212,6 +213,7 @@ class RunState:
     attempt: int
     state: RunPhase
     result: RunResult | None
+    work: bytes = field(default=b"", repr=False)  # of an unknown run; see `RunResult`
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,6 +341,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "expires_at_ms",
         "cost_micros",
         "heard",
+        "work",
         "stdout_tail",
         "stderr_tail",
         "result",
@@ -409,6 +412,7 @@ def _decode_result(frame: Fields) -> RunResult:
         stderr_tail=frame.octets_or_none("stderr_tail") or b"",
         cost_micros=frame.number("cost_micros") if frame.raw("cost_micros") is not None else 0,
         heard=frame.octets_or_none("heard") or b"",
+        work=frame.octets_or_none("work") or b"",
     )
 
 
@@ -416,7 +420,7 @@ def _decode_state(frame: Fields) -> RunState:
     state = frame.member("state", RunPhase)
     finished = state is RunPhase.FINISHED
     result = _decode_result(frame.inner("result")) if finished else None
-    return RunState(*_decode_run(frame), state, result)
+    return RunState(*_decode_run(frame), state, result, frame.octets_or_none("work") or b"")
 
 
 def _decode_runs(frame: Fields) -> tuple[tuple[str, int], ...]:

@@ -123,6 +123,15 @@ class Starter:
         if pool := self._pools.get(source_of(turn)):
             pool.spool.forget(turn)
 
+    def read_work(self, turn: str) -> bytes:
+        """Return the stored list of an ACP turn's tool calls."""
+        pool = self._pools.get(source_of(turn))
+        return pool.work.read(turn) if pool else b""
+
+    def forget_work(self, turn: str) -> None:
+        if pool := self._pools.get(source_of(turn)):
+            pool.forget_work(turn)
+
     async def close(self) -> None:
         """Stop the warm ACP agents."""
         await asyncio.gather(*(pool.close() for pool in self._pools.values()))

@@ -4,6 +4,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
+from corral.bridge import crashpoints
 from tests.contract.bridge.conversation.deployment import ECHO
 from tests.harness.bridge.encrypted_stack import encryption_on
 from tests.harness.bridge.nio_person import NioPerson, ok, shown
@@ -120,3 +121,35 @@ async def test_a_failed_run_can_be_retried_once_and_a_finished_one_never(bridge,
     assert await ask("dump") == "Too large."
     assert "nothing to retry" in await ask("!retry")
     assert bridge.prompts() == ["build", "build", "test", "dump"]
+
+
+@pytest.mark.parametrize("encrypted", [False, True])
+async def test_one_progress_message_survives_a_kill_and_never_notifies(bridge, tmp_path, encrypted):
+    settings = {"encryption": True, "encryption_key": "a-key-that-is-long-enough-for-the-tests"}
+    async with (
+        bridge.configured(plain_direct_chats=True, **(settings if encrypted else {})),
+        NioPerson(bridge.url, "alice", tmp_path) as ann,
+    ):
+        room = await ann.room(ECHO, initial_state=encryption_on() if encrypted else [])
+        kills = len(bridge.killed.kills())
+        await bridge.killed.arm(crashpoints.PROGRESS_SENT)
+        await ann.say(room, "slow 600 the answer")
+        await bridge.until(
+            "UPDATE bridge_delegations SET prepared_at = prepared_at - interval '1 minute', "
+            "created_at = created_at - interval '1 minute' "
+            "WHERE state = 'awaiting_task' RETURNING true"
+        )
+        message = await ann.sees(room, ECHO, "Working on it")
+        if encrypted:  # otherwise the task ends while the message is not recorded
+            await bridge.until(
+                "SELECT true FROM bridge_delegations "
+                "WHERE progress_event_id <> '' AND terminal_at IS NULL"
+            )
+        bridge.finish()
+        last = await ann.sees(room, ECHO, "No longer working")
+        assert bridge.killed.kills()[kills:] == [crashpoints.PROGRESS_SENT]
+        assert last["content"]["m.relates_to"]["event_id"] == message["event_id"]
+        posts = [one for one in ann.messages(room, ECHO) if "m.new_content" not in one["content"]]
+        _welcome, _progress, answer = posts
+        assert "the answer" in shown(answer)["body"]
+        assert await notified(ann) == [answer["event_id"]]

@@ -48,6 +48,7 @@ from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
 from corral.cowboy.runner.acp.slash_commands import SlashCommands
 from corral.cowboy.runner.acp.start_queue import StartQueue
+from corral.cowboy.runner.acp.work_log import WorkLog
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces import workspace
 from corral.cowboy.runner.acp.workspaces.projects import Order, parse_order
@@ -129,6 +130,8 @@ class Conversation:
         self.workplace = workplace or Workplace(plan, channel)
         self._starts = starts or StartQueue()
         self._cwd = self.workplace.directory
+        self.work = WorkLog(self.secrets, self._cwd)
+        self.updates = 0  # during prompts, thoughts included
         self._attachments = channel.directory / "corral-attachments"
         self._connection: Connection | None = None
         self._session_id = ""
@@ -578,6 +581,9 @@ class Conversation:
         self._last_chunk = update if kind == "agent_message_chunk" else self._last_chunk
         self.transcript.update(update)
         self._allowances.observe(update)
+        self.updates += 1
+        if not self._is_interrupted:  # agents report a call that they abort as failed or completed
+            self.work.update(update)
 
     async def _handle(self, method: str, params: object, is_notification: bool) -> object:
         from acp import RequestError
@@ -614,6 +620,7 @@ class Conversation:
         options = [*filter(is_offered, approvals.list_options(request.get("options")))]
         permission = Permission(self.secrets.redact_json(tool_call), asyncio.Future(), options)
         permission.cwd = self._cwd
+        call = self.work.block(str(as_object(request.get("toolCall")).get("toolCallId")), tool_call)
         if self._is_interrupted:
             return permission.response
         if not self._can_ask:
@@ -630,6 +637,8 @@ class Conversation:
             permission.select(option)
         else:
             await self._ask(permission)
+        if permission.allowed.result():
+            self.work.approve(call)
         self.denied |= not (is_late or permission.allowed.result())
         return permission.response
 

@@ -6,6 +6,7 @@ SESSION_CREATED = register("runner.acp.session.created", "the session exists; it
 SESSION_COMMITTED = register("runner.acp.session.committed", "the id is stored; no prompt was sent")
 ASKED = register("runner.acp.asked", "the agent waits for permission; no result is sent")
 DECIDED = register("runner.acp.decided", "the answer is accepted, but not sent to the agent")
+APPROVED = register("runner.acp.approved", "an approved call is stored; the agent was not told")
 PROMPT_ENDED = register("runner.acp.prompt.ended", "the agent has finished; no result is held")
 CHOSEN = register("runner.acp.chosen", "a model or mode is stored; no result is held")
 CLONING = register("runner.acp.cloning", "a clone has its temporary name, and no branch yet")

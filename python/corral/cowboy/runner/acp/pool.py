@@ -12,6 +12,7 @@ from corral.cowboy.runner.acp.conversation import Conversation, Question
 from corral.cowboy.runner.acp.schedule_tool import split_context
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.unanswered import EVICTED, EXITED, RESTARTED, Record, Unanswered
+from corral.cowboy.runner.acp.work_log import WorkStore
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
 from corral.cowboy.runner.acp.workspaces.projects import Projects, parse_order
@@ -46,6 +47,7 @@ class Pool:
         self.spool = Spool(agent, source, channels)
         self.unanswered = Unanswered(channels, channels / f"questions-{agent}" / source, self.spool)
         self.agent, self._channels, self._launcher = agent, channels, launcher
+        self.work = WorkStore(channels / f"work-{agent}" / source)
         self._open: dict[str, Conversation] = {}  # by session
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
         self._closing: set[Conversation] = set()
@@ -123,6 +125,7 @@ class Pool:
         async def cancel_and_release() -> None:
             stopped = await conversation.cancel()
             conversation.post_cost()
+            conversation.work.clear(erase=True)
             if stopped:
                 self.release(conversation)
             else:
@@ -174,6 +177,11 @@ class Pool:
                 claimed = conversation not in self._unclaimed  # by an answer, which must now fail
                 (self.retire if claimed else self.cancel)(conversation)
                 return
+
+    def forget_work(self, turn: str) -> None:
+        """Erase a turn's list of tool calls, unless its prompt goes on after a question."""
+        if not any(one.question and one.question.id == turn for one in self._open.values()):
+            self.work.remove(turn)
 
     async def wait_for_closing(self) -> None:
         """Wait for closing processes, so that a new one overlaps with none of them."""

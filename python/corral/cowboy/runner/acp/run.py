@@ -14,6 +14,7 @@ from pathlib import PurePath
 from corral.core import logs
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
+from corral.core.wire.decisions import FORM_SUFFIX
 from corral.cowboy.runner.acp import crashpoints, questions
 from corral.cowboy.runner.acp.conversation import (
     DENIAL_SETTLE_S,
@@ -43,8 +44,9 @@ from corral.cowboy.runner.protocol import (
 from corral.cowboy.runner.tasks import report_errors
 
 PROGRESS_INTERVAL_S = 1.0
-PROGRESS_SLOWDOWN = 1.06  # per report: the last one comes after about 90 minutes
-PROGRESS_REPORTS_MAX = 100
+PROGRESS_SLOWDOWN = 1.06  # per report
+PROGRESS_INTERVAL_MAX_S = 15.0
+PROGRESS_REPORTS_MAX = 6000  # enough for a day
 WITHDRAWAL_REPEAT_MAX_S = questions.WITHDRAWAL_REPEAT_MAX_S
 
 _STOP_NOTES = {
@@ -71,6 +73,10 @@ class AcpRun(BaseRun):
         self._conversation = pool.claim(request)
         self._answers = self._conversation is None or self._conversation.question is not None
         self._task: asyncio.Task[None] | None = None
+        if self._conversation is not None:
+            if not self._answers:
+                self._conversation.work.clear(erase=True)
+            self._conversation.work.assign(pool.work, request.turn)
 
     @property
     def is_answer(self) -> bool:
@@ -86,7 +92,10 @@ class AcpRun(BaseRun):
         if self._conversation is None:
             approval = (self._request.approval or b"").decode(errors="replace")
             reason = self._pool.unanswered.collect(approval)
-            self._finish(notice(RunOutcome.APPROVAL_EXPIRED, reason))
+            if reason:
+                self._pool.work.move(approval.removesuffix(FORM_SUFFIX), self._request.turn)
+            work = self._pool.work.read(self._request.turn)
+            self._finish(replace(notice(RunOutcome.APPROVAL_EXPIRED, reason), work=work))
         else:
             self._task = report_errors(asyncio.create_task(self._run(self._conversation)))
 
@@ -130,7 +139,19 @@ class AcpRun(BaseRun):
             stderr += conversation.result.diagnosis.encode(errors="replace")
         if conversation.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
+        result = replace(result, work=self._settle_work(conversation, result))
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
+
+    def _settle_work(self, conversation: Conversation, result: RunResult) -> bytes:
+        """Return the list of tool calls for a notice. After a question, the list goes on."""
+        work = conversation.work
+        if conversation.question is not None:
+            work.assign(self._pool.work, conversation.question.id)
+            work.commit()
+            return b""
+        listed = b"" if result.outcome in REPLY_OUTCOMES else work.commit()
+        work.clear()
+        return listed
 
     async def _begin(self, conversation: Conversation) -> RunResult | None:
         """Send the prompt or apply the answer. Returns a result if the turn ends here."""
@@ -209,13 +230,21 @@ class AcpRun(BaseRun):
         )
 
     async def _report_progress(self, conversation: Conversation) -> None:
-        reports, last = 0, (b"", b"")
+        """An unchanged report means that the agent is active, as when it thinks."""
+        reports, last, updates = 0, (b"", b""), conversation.updates
+        started_s = reported_s = mono_s()
         while self._plan.progress and reports < PROGRESS_REPORTS_MAX:
-            await asyncio.sleep(PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**reports)
+            delay_s = PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**reports
+            await asyncio.sleep(min(delay_s, PROGRESS_INTERVAL_MAX_S))
             conversation.secrets.reload()
-            if (current := conversation.transcript.progress()) != last:
-                reports, last = reports + 1, current
-                self._on_progress(Progress(self._request.turn, self._request.attempt, *current))
+            text, activity = conversation.transcript.progress()
+            if mono_s() - started_s >= PROGRESS_INTERVAL_MAX_S:  # most calls end between reports
+                activity = activity or conversation.work.latest.encode()
+            is_due = mono_s() - reported_s >= PROGRESS_INTERVAL_MAX_S
+            if (text, activity) != last or (is_due and conversation.updates != updates):
+                reports, last = reports + 1, (text, activity)
+                updates, reported_s = conversation.updates, mono_s()
+                self._on_progress(Progress(self._request.turn, self._request.attempt, *last))
 
     def _ask(
         self, conversation: Conversation, permission: Permission | Form, *, late: bool = False

@@ -4,7 +4,6 @@ Agents send the same edit as arguments and as a diff. It is shown once, and no o
 left out.
 """
 
-import difflib
 import itertools
 import json
 import os
@@ -16,13 +15,16 @@ from pathlib import Path
 from typing import Any
 
 from corral.cowboy.attachments import Attachment
+from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp.choices import make_visible
+from corral.cowboy.runner.acp.diffs import compare
 from corral.cowboy.runner.acp.shapes import as_list, as_object
 
 SHOWN_MAX_CHARS = 4000
 FILE_LIST_MAX_CHARS = 8000
 LINE_SHOWN_MAX_CHARS = 200  # in a diff that is too long to show whole
-DIFF_LINE_PAIRS_MAX = 25_000_000  # difflib is quadratic, and it blocks the runner
+DIFF_LINE_PAIRS_MAX = 25_000_000  # unused; earlier releases export it
+SUMMARY_MAX_CHARS = 80
 FIRST_TITLE = "first_title"  # a key that the runner adds: later updates replace a call's title
 
 _ACTIONS = ("deleted", "overwritten", "moved", "changed", "created", "read")  # in the list's order
@@ -44,6 +46,28 @@ def list_paths(tool_call: Mapping[str, Any]) -> list[str]:
     """Return the files that a call names in its locations and diffs."""
     paths = [*_list_locations(tool_call), *(diff["path"] for diff in _list_diffs(tool_call))]
     return list(dict.fromkeys(paths))
+
+
+def summarise(update: Mapping[str, Any], cwd: Path, secrets: Secrets) -> dict[str, str]:
+    """Return what an update says about its call, each fact as one short line without secrets."""
+    arguments = as_object(update.get("rawInput"))
+    raw = [update.get("title"), arguments.get("command"), list_paths(update)]
+    if any(raw):
+        secrets.reload()
+    title, command, paths = secrets.redact_json(raw)
+    facts = {
+        "kind": str(update.get("kind") or ""),
+        "title": str(title or ""),
+        "command": _take_command({"command": command}),
+        "files": ", ".join(_name_file(path, cwd) for path in paths),
+        "background": "yes" if arguments.get("run_in_background") else "",
+    }
+    return {name: _shorten_line(text.strip()) for name, text in facts.items() if text.strip()}
+
+
+def _shorten_line(text: str) -> str:
+    line = make_visible(text[: SUMMARY_MAX_CHARS + 1]).replace("\n", r"\n")
+    return line if len(line) <= SUMMARY_MAX_CHARS else f"{line[:SUMMARY_MAX_CHARS]}…"
 
 
 def describe(tool_call: Mapping[str, Any], cwd: Path | None) -> tuple[str, list[Attachment]]:
@@ -85,7 +109,7 @@ def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileCh
     for diff in diffs:  # some agents send one for each hunk
         action = _find_action(tool_call, diff, cwd)
         change = changes.setdefault(diff["path"], FileChange(action, diff["path"]))
-        change.diff += _compare(str(diff.get("oldText") or ""), str(diff.get("newText") or ""))
+        change.diff += compare(str(diff.get("oldText") or ""), str(diff.get("newText") or ""))
     for file in _list_patched_files(tool_call):
         if file.get("type") == "delete":
             path = file["filePath"]
@@ -134,11 +158,11 @@ def _find_action(tool_call: Mapping[str, Any], diff: Mapping[str, Any], cwd: Pat
 
 
 def _format_change(change: FileChange, cwd: Path | None) -> str:
-    text = _format_code(_name_file(change.path, cwd))
+    text = format_code(_name_file(change.path, cwd))
     if target := _find_link_target(change.path, cwd):
-        text += f", which leads to {_format_code(target)}"
+        text += f", which leads to {format_code(target)}"
     if change.source:
-        source = _format_code(_name_file(change.source, cwd))
+        source = format_code(_name_file(change.source, cwd))
         is_move = change.action == "moved"
         text = f"{source} to {text}" if is_move else f"{text} by {source}, which is **moved**"
     counts = [(sign, sum(line[0] == sign for line in change.diff)) for sign in "+-"]
@@ -264,17 +288,7 @@ def _abridge(diff: list[str], kept_lines: int) -> list[str]:
     return lines
 
 
-def _compare(old: str, new: str) -> list[str]:
-    """Return the changed lines. Some agents send the whole file, before and after."""
-    if all(text.endswith("\n") for text in (old, new) if text) and "\n" not in (old, new):
-        old, new = old.removesuffix("\n"), new.removesuffix("\n")
-    before, after = (text.split("\n") if text else [] for text in (old, new))
-    if len(before) * len(after) > DIFF_LINE_PAIRS_MAX:
-        return [*(f"-{line}" for line in before), *(f"+{line}" for line in after)]
-    return list(difflib.unified_diff(before, after, lineterm=""))[2:]
-
-
-def _format_code(text: str) -> str:
+def format_code(text: str) -> str:
     fence = _make_fence(text, 1)
     return f"{fence} {text} {fence}" if "`" in text or not text else f"`{text}`"
 

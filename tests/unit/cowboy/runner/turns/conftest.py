@@ -45,9 +45,14 @@ class Runner:
         """Start, or restart, with these settings of the source's `runner`."""
         await self.stop()
         self._events = asyncio.Queue()
+        progress = settings.pop("progress", False)
         config = sources(**{"kind": "acp", "command": STUB, **settings})
         config.sources["a2a"] = config.sources["a2a"].model_copy(
-            update={"late_output": late_output, "late_per_hour_max": late_per_hour_max}
+            update={
+                "late_output": late_output,
+                "late_per_hour_max": late_per_hour_max,
+                "progress": progress,
+            }
         )
         inherited = {
             "PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}",

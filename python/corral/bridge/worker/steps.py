@@ -1,0 +1,47 @@
+"""Word what a running task is doing, or since when its agent has reported nothing."""
+
+import asyncio
+import contextlib
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from corral.bridge.ports import TaskView
+from corral.bridge.worker.context import JobRun
+from corral.core.text import storable, without_control
+from corral.core.times.recurrence import find_zone
+
+STEP_MAX_CHARS: Final = 200
+SILENT_AFTER_S: Final = 50.0  # under a minute, so that the first progress message can say it
+SILENT: Final = "The agent has reported nothing since"
+
+
+def format_step(status: str) -> str:
+    """Return a status as one line of Markdown, in which the agent's words stay literal."""
+    line = without_control(" ".join(storable(status).strip("`").replace("`", "'").split()))
+    if len(line) > STEP_MAX_CHARS:
+        line = f"{line[:STEP_MAX_CHARS]}…"
+    return f"Latest step: `{line}`." if line else ""
+
+
+class Silence:
+    """Tracks when a task last changed, during one lease."""
+
+    def __init__(self, run: JobRun) -> None:
+        self._run = run
+        self._report: tuple[TaskView, str] | None = None
+        self._since = datetime.now(UTC)
+
+    async def describe(self, view: TaskView, age_s: float) -> str:
+        """Return a sentence if the task has not changed for a while, and otherwise nothing."""
+        run, now = self._run, datetime.now(UTC)
+        if self._report is None:  # the silence may be older than this lease
+            with contextlib.suppress(ValueError, TypeError):
+                reported = min(datetime.fromisoformat(view.status_time), now)
+                self._since = max(reported, now - timedelta(seconds=age_s))
+        elif self._report != (view, view.status_time):
+            self._since = now
+        self._report = view, view.status_time
+        if (now - self._since).total_seconds() < SILENT_AFTER_S:
+            return ""
+        zone = await asyncio.to_thread(find_zone, (await run.read_schedule_limits()).time_zone)
+        return f"{SILENT} {self._since.astimezone(zone):%H:%M %Z}."

@@ -1,0 +1,207 @@
+"""Keep the list of a prompt's tool calls, for the notice that it was interrupted.
+
+The list is content. It is stored under the id of the running turn, or of the turn whose question
+is open, until the daemon has committed the prompt's reply or notice.
+"""
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from corral.core import logs
+from corral.core.clock import wall_ms
+from corral.core.crashpoints import crashpoint
+from corral.core.wire.a2a import WORK_ENDING
+from corral.cowboy.redaction import Secrets
+from corral.cowboy.runner.acp import crashpoints, tool_calls
+from corral.cowboy.runner.acp.shapes import as_object
+from corral.cowboy.runner.directories import write_durably
+
+BATCH_S = 0.2
+CALLS_KEPT_MAX = 1024
+CALLS_SHOWN_MAX = 8  # under each heading
+RETENTION_S = 7 * 86_400  # of a list that no daemon has collected
+FINISHED, FAILED, STARTED = "Finished", "Failed", "Started, result unknown"
+
+_READ_ONLY = ("read", "search", "think", "switch_mode")
+# By kind: the verb of a finished call, and of any other.
+_VERBS = {
+    "execute": ("ran ", ""),
+    "edit": ("edited ", "editing "),
+    "delete": ("deleted ", "deleting "),
+    "move": ("moved ", "moving "),
+}
+
+_log = logs.get("cowboy.runner")
+
+
+class WorkStore:
+    """One source's lists. A failing disk costs a list, and never a turn."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._purge()
+
+    def read(self, turn: str) -> bytes:
+        with contextlib.suppress(OSError):
+            return self._locate(turn).read_bytes()
+        return b""
+
+    def write(self, turn: str, text: bytes) -> None:
+        self._purge()
+        try:
+            write_durably(self._locate(turn), text)
+        except OSError as error:
+            _log.warning("work_list_not_stored", turn_id=turn, error=error.strerror)
+
+    def move(self, turn: str, next_turn: str) -> None:
+        with contextlib.suppress(OSError):
+            self._locate(turn).replace(self._locate(next_turn))
+
+    def remove(self, turn: str) -> None:
+        with contextlib.suppress(OSError):
+            self._locate(turn).unlink()
+
+    def _locate(self, turn: str) -> Path:
+        return self._directory / f"{turn}.txt"
+
+    def _purge(self) -> None:
+        """Delete expired lists, and those that a kill left half written."""
+        with contextlib.suppress(OSError):
+            for path in self._directory.iterdir():
+                if path.suffix != ".txt" or path.stat().st_mtime < wall_ms() / 1000 - RETENTION_S:
+                    path.unlink()
+
+
+@dataclass(slots=True)
+class Call:
+    facts: dict[str, str]  # see `tool_calls.summarise`
+    state: str = STARTED
+    approved: bool = False
+    blocked: bool = False  # its permission request is open, or was not approved
+
+    @property
+    def is_listed(self) -> bool:
+        return self.approved or not (self.blocked or self.facts.get("kind") in _READ_ONLY)
+
+    def describe(self) -> str:
+        kind, title = self.facts.get("kind", ""), self.facts.get("title", "unnamed tool")
+        subject = self.facts.get("command", title) if kind == "execute" else self.facts.get("files")
+        if kind not in _VERBS or not subject:
+            return tool_calls.format_code(title)
+        finished, unfinished = _VERBS[kind]
+        verb = finished if self.state == FINISHED else unfinished
+        return verb + tool_calls.format_code(subject)
+
+
+class WorkLog:
+    """The calls of one conversation's prompt. `latest` is the title of the last one to finish."""
+
+    def __init__(self, secrets: Secrets, cwd: Path) -> None:
+        self.latest = ""
+        self._secrets, self._cwd = secrets, cwd
+        self._calls: deque[Call] = deque(maxlen=CALLS_KEPT_MAX)
+        self._open: dict[str, Call] = {}  # by id
+        self._store: WorkStore | None = None
+        self._turn, self._stored = "", b""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def assign(self, store: WorkStore, turn: str) -> None:
+        """Store the list under this turn from now on."""
+        if self._store is not None:
+            store.move(self._turn, turn)
+        self._store, self._turn = store, turn
+
+    def clear(self, *, erase: bool = False) -> None:
+        """End the prompt's list. Without `erase`, the stored copy waits for the daemon."""
+        if erase and self._store is not None:
+            self._store.remove(self._turn)
+        self._store, self._stored, self.latest = None, b"", ""
+        self._calls.clear()
+        self._open.clear()
+
+    def update(self, update: Mapping[str, Any]) -> None:
+        """Apply a `session/update`. A `pending` call counts as started: Claude says no more."""
+        key, kind = str(update.get("toolCallId")), update.get("sessionUpdate")
+        if kind != "tool_call" and not (kind == "tool_call_update" and key in self._open):
+            return
+        call = self._merge(
+            key, update, may_be_new=kind == "tool_call" and not self._is_blocked(key)
+        )
+        if update.get("status") in ("completed", "failed"):
+            del self._open[key]
+            if not call.blocked:
+                call.state = _find_end_state(call, update)
+                self.latest = call.facts.get("title", "")
+        self._commit_soon()
+
+    def block(self, key: str, tool_call: Mapping[str, Any]) -> Call:
+        """Record that a call needs permission. Nothing that the agent reports overrides that."""
+        call = self._merge(
+            key, tool_call, may_be_new=key in self._open and self._open[key].approved
+        )
+        call.blocked = True
+        self._commit_soon()
+        return call
+
+    def approve(self, call: Call) -> None:
+        """Commit an approved call. Only then may the agent be told."""
+        call.blocked, call.approved = False, True
+        self.commit()
+        crashpoint(crashpoints.APPROVED)
+
+    def commit(self) -> bytes:
+        """Flush the list to disk if it has changed, and return it."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        text = self._format().encode()
+        if self._store is not None and text != self._stored:
+            self._store.write(self._turn, text)
+            self._stored = text
+        return text
+
+    def _is_blocked(self, key: str) -> bool:
+        return key in self._open and self._open[key].blocked
+
+    def _merge(self, key: str, fields: Mapping[str, Any], *, may_be_new: bool) -> Call:
+        """Some models give every call the same id, so another subject can mean another call."""
+        facts, call = tool_calls.summarise(fields, self._cwd, self._secrets), self._open.get(key)
+        if call is None or (may_be_new and Call(facts).describe() != call.describe()):
+            call = self._open[key] = Call({})
+            self._calls.append(call)
+        if len(self._open) > CALLS_KEPT_MAX:
+            del self._open[next(iter(self._open))]
+        call.facts |= facts
+        return call
+
+    def _commit_soon(self) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(BATCH_S, self.commit)
+
+    def _format(self) -> str:
+        sentences = []
+        for state in (FINISHED, FAILED, STARTED):
+            calls = [call for call in self._calls if call.state == state and call.is_listed]
+            if state == STARTED:  # calls that are only announced must not hide an approved one
+                calls.sort(key=lambda call: call.approved)
+            newest_first = list(dict.fromkeys(call.describe() for call in reversed(calls)))
+            shown = newest_first[:CALLS_SHOWN_MAX][::-1]
+            if hidden := len(newest_first) - len(shown):
+                shown.append(f"and {hidden} more")
+            if shown:
+                sentences.append(f"{state}: {', '.join(shown)}.")
+        return " ".join([*sentences, WORK_ENDING]) if sentences else ""
+
+
+def _find_end_state(call: Call, update: Mapping[str, Any]) -> str:
+    """Agents also say `completed` of a command that failed, or that goes on in the background."""
+    output = as_object(update.get("rawOutput"))
+    exit_status = output.get("exit_code") or as_object(output.get("metadata")).get("exit")
+    if update["status"] == "failed" or exit_status:
+        return FAILED
+    return STARTED if "background" in call.facts else FINISHED
