@@ -9,6 +9,7 @@ Directives in the newest user message select the response:
 | `RUN{{command}}`     | call the shell tool; with `ESCALATE`, outside Codex's sandbox   |
 | `CALL{{tool json }}` | call the tool whose name ends in `tool`                         |
 | `THEN{{text}}`       | after the tool's result, reply as if to `SAY{{text}}`           |
+| `NEXT`               | separates tool calls that follow one another                    |
 | `LINES20`            | stream 20 numbered lines before the reply                       |
 | `HOLD{{gate}}`       | stop halfway until the file DIRECTORY/gate exists               |
 | `DELAY200`           | wait 200 ms first                                               |
@@ -258,10 +259,16 @@ class Handler(BaseHTTPRequestHandler):
             self.send_usage_limit(int(limit.read_text()))
             return
         call = tool_call(text, tools) if role == "user" else None
+        if role == "tool":
+            roles = [author for author, _ in reversed(messages)]
+            done = roles[: roles.index("user")].count("tool")
+            call = tool_call(" ".join(prompt.split(" NEXT ")[done:]), tools)
         if call is None and (status := number("HTTP", prompt)):
             message = argument("ERROR", prompt) or "scripted failure"
             error = {"type": "invalid_request_error", "message": message}
             self.send_json({"type": "error", "error": error}, status)
+        elif role == "tool" and call:
+            self.respond(call, body)
         elif role == "tool" and (conclusion := argument("THEN", prompt)):
             chunks = reply_chunks(f"SAY{{{{{conclusion}}}}} {prompt}", body, directory)
             self.respond(Response(chunks), body)

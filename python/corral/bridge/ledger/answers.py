@@ -21,7 +21,12 @@ _HINT_REASONS: Final = (
     Reason.UNENCRYPTED,
     Reason.DEVICE_UNVERIFIED,
 )
-_HINT_KINDS: Final = (NoticeKind.ASIDE, NoticeKind.REACTION_UNENCRYPTED, NoticeKind.WAITING)
+_HINT_KINDS: Final = (
+    NoticeKind.ASIDE,
+    NoticeKind.BEHIND_QUESTION,
+    NoticeKind.REACTION_UNENCRYPTED,
+    NoticeKind.WAITING,
+)
 
 
 async def mark_overtaken(connection: Connection, incoming: Incoming, known: LedgerSnapshot) -> None:

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -110,7 +111,8 @@ async def test_an_answer_and_a_slow_answer_arrive_as_plain_messages(network):
 
 async def test_a_question_is_answered_by_the_next_message(network):
     await network.write("friend2", "ask Deploy?")
-    assert await network.receives("friend2", 1) == [f"Deploy?\n\n{HOW_TO_ANSWER}"]
+    (question,) = await network.receives("friend2", 1)
+    assert re.fullmatch(rf'Deploy\?\n\n.*"\d+ yes"\.\n\n{re.escape(HOW_TO_ANSWER)}', question)
     await network.write("friend2", "yes")
     assert (await network.receives("friend2", 2))[1:] == ["You said: yes"]
 
@@ -132,10 +134,11 @@ async def test_in_a_group_only_the_question_needs_a_mention(network):
         await network.write("friend3", text)
     await network.receives("friend3", 3)
     await network.write("friend3", "yes")
-    greeting, notice, *rest = await network.receives("friend3", 4)
+    greeting, notice, question, answer = await network.receives("friend3", 4)
     assert greeting == "hello"
     assert notice.startswith("This is no longer a direct chat")
-    assert rest == [f"Deploy?\n\n{HOW_TO_ANSWER}", "You said: yes"]
+    assert question.startswith("Deploy?")
+    assert answer == "You said: yes"
 
 
 async def test_an_answer_arrives_once_across_a_kill(network):

@@ -103,6 +103,19 @@ async def test_an_aside_is_not_merged_into_an_earlier_message(chat):
     assert chat.prompts[2:] == ["no", "reply earlier"]
 
 
+async def test_somebody_elses_message_is_no_aside_and_its_hint_keeps_the_bare_yes(chat):
+    await chat.start()
+    await chat.write("@scout ask x")
+    await chat.wait_for_question()
+    bobs = await chat.write("@scout reply mine", BOB)
+    await chat.wait_for_row(
+        "SELECT done_at FROM bridge_room_notices WHERE kind = 'behind_question'"
+    )
+    assert await chat.ask("@scout yes") is None
+    assert await chat.outcome(bobs) == "answered"
+    assert not chat.find_posts(HINT)
+
+
 async def test_a_yes_needs_a_reply_after_the_agents_answer_in_another_thread(chat):
     await chat.start(order="conversation", scout={"context": "thread"})
     request = await chat.write("@scout ask x")
