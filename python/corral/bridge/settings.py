@@ -80,7 +80,7 @@ class AgentSettings(BaseModel):
     )
     replace_cross_signing: bool = Field(
         default=False,
-        description="Replace cross-signing keys that another client gave the account.",
+        description="Replace cross-signing keys that another client gave the account, once.",
     )
     display_name: str | None = Field(default=None, description="The ghost's display name.")
     protocol: Literal["1.0", "0.3"] | None = Field(

@@ -1,6 +1,6 @@
 """`corral up --account`: check ordinary Matrix accounts before and after the bridge starts."""
 
-import asyncio
+import argparse
 import contextlib
 import getpass
 import json
@@ -23,6 +23,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core import files
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, UnavailableError, UsageError
+from corral.local import cross_signing
 from corral.local.config import accounts
 from corral.local.config.description import Description
 from corral.local.servers import wait
@@ -33,13 +34,7 @@ RECORD_FILE: Final = "accounts.json"  # the accounts with which the deployment h
 REQUEST_TIMEOUT_S: Final = 20.0
 FAILING_MAX_S: Final = 10.0  # how long a first sync may keep failing
 PASSWORD_PROBLEMS: Final = ("password_wrong", "password_unsupported", "credentials_unreadable")
-SHOWN_WARNINGS: Final = (
-    "device_unsigned",
-    "account_shared",
-    "chat_not_opened",
-    "person_unknown",
-    "sync_gap",
-)
+SHOWN_WARNINGS: Final = ("account_shared", "chat_not_opened", "person_unknown", "sync_gap")
 
 
 def ask_passwords(described: Description, directory: Path) -> dict[Path, str]:
@@ -72,13 +67,22 @@ def store_passwords(passwords: Mapping[Path, str]) -> None:
         write_private(path, password + "\n")
 
 
+def plan_signing(given: argparse.Namespace, *, may_ask: bool) -> None:
+    """Only an account that is new to the deployment is worth a question."""
+    user_ids = set(given.configuration.description.accounts.values())
+    if user_ids:
+        new = user_ids.difference(_read_record(given.dir))
+        can_ask = may_ask and cross_signing.has_terminal()
+        cross_signing.store_plan(given.dir, replace=given.consents, ask=new if can_ask else ())
+
+
 def has_been_ready(directory: Path) -> bool:
     return os.access(directory / RECORD_FILE, os.F_OK)
 
 
 async def check_first_start(stack: BridgeStack, *, is_service: bool = False) -> None:
     """Fail before anything starts if a new account lacks its secret or its homeserver."""
-    settings, known = stack.settings, _read_record(stack)
+    settings, known = stack.settings, _read_record(stack.base)
     url = urlsplit(settings.homeserver_url)
     if url.scheme == "http" and url.hostname not in LOOPBACK_HOSTS:
         _warn(f"{settings.homeserver_url} has no HTTPS, so passwords and tokens travel unencrypted")
@@ -109,7 +113,7 @@ async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_serv
     A service that has run before stays up instead. Its bridge then spaces out the logins, which
     restarts would not, and continues by itself when the problem is gone.
     """
-    known = _read_record(stack)
+    known = _read_record(stack.base)
     names = [agent.account for agent in stack.settings.agents.values()]
     if (code := status.get("reason")) in ADVICE:
         is_fatal = not (is_service and set(names) & set(known))
@@ -118,15 +122,26 @@ async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_serv
             raise error
         _warn(f"{error}; messages wait until then")
         return
+    if not is_service and await cross_signing.settle_keys(stack.base):
+        await _wait_for_invitations(stack)
     write_private(
         stack.base / RECORD_FILE, json.dumps({"ready": sorted({*known, *map(str, names)})})
     )
     if "sync_failing" in status.get("warnings", ()):
         _warn("the homeserver is unavailable; messages wait there, and the bridge keeps trying")
         return
-    for finding in await _collect_findings(stack):
+    for finding in await check_accounts(stack.settings, _locate_ledger(stack)):
         if finding.code in SHOWN_WARNINGS:
             _warn(f"{finding.text} ({finding.hint})")
+
+
+async def _wait_for_invitations(stack: BridgeStack) -> None:
+    async def are_sent() -> bool:
+        findings = await check_accounts(stack.settings, _locate_ledger(stack))
+        return all(finding.code != "chat_not_opened" for finding in findings)
+
+    with contextlib.suppress(wait.WaitTimeoutError):
+        await wait.until_async(are_sent, FAILING_MAX_S, "the invitations")
 
 
 def watch_logins(stack: BridgeStack) -> dict[str, Any]:
@@ -153,19 +168,20 @@ def watch_logins(stack: BridgeStack) -> dict[str, Any]:
 
 
 async def _explain_refusal(stack: BridgeStack, code: str, *, forget_password: bool) -> ConfigError:
-    """`/readyz` has only the code. The ledger says which account has the problem."""
+    """`/readyz` has only the code. The ledger says which account has the problem, and why."""
     settings = stack.settings
 
-    async def find_agents() -> list[str]:
+    async def find_problems() -> list[Finding]:
         findings = await check_accounts(settings, _locate_ledger(stack))
-        return [one.check.removeprefix("account ") for one in findings if one.code == code]
+        return [one for one in findings if one.code == code]
 
-    names = list(settings.agents)
-    if len(names) > 1:
-        with contextlib.suppress(wait.WaitTimeoutError):
-            names = await wait.until_async(find_agents, FAILING_MAX_S, "the account's problem")
-    agents = [settings.agents[name] for name in names]
+    agents = list(settings.agents.values())
     text, hint = ADVICE[code]
+    text = f"{' or '.join(str(agent.account) for agent in agents)} {text}"
+    with contextlib.suppress(wait.WaitTimeoutError):
+        found = await wait.until_async(find_problems, FAILING_MAX_S, "the account's problem")
+        agents = [settings.agents[one.check.removeprefix("account ")] for one in found]
+        text = "; ".join(one.text for one in found)
     for agent in agents:
         path = agent.account_password_file or agent.account_token_file
         is_typed = path == accounts.locate_typed_password(stack.base, agent.account or "")
@@ -175,22 +191,11 @@ async def _explain_refusal(stack: BridgeStack, code: str, *, forget_password: bo
                 hint = "try it in a Matrix app; the next start asks for the password again"
         elif code.startswith(("password_wrong", "token_", "credentials_")):
             hint += f"; the file is {path}"
+        elif code == "login_refused":
+            hint += f"; its password is in {path}"
     if code == "login_limited" and forget_password:
         hint = "wait a few minutes, and start again"
-    return ConfigError(f"{' or '.join(str(agent.account) for agent in agents)} {text}", hint=hint)
-
-
-async def _collect_findings(stack: BridgeStack) -> list[Finding]:
-    settings, ledger = stack.settings, _locate_ledger(stack)
-    findings = await check_accounts(settings, ledger)
-    if settings.encryption:
-        from corral.bridge.encryption.doctor import check_encryption
-
-        with contextlib.suppress(TimeoutError):
-            findings += await asyncio.wait_for(
-                check_encryption(settings, ledger), REQUEST_TIMEOUT_S
-            )
-    return findings
+    return ConfigError(text, hint=hint)
 
 
 def explain_usage(settings: BridgeSettings) -> list[str]:
@@ -204,8 +209,8 @@ def explain_usage(settings: BridgeSettings) -> list[str]:
     return lines
 
 
-def _read_record(stack: BridgeStack) -> list[str]:
-    path = stack.base / RECORD_FILE
+def _read_record(directory: Path) -> list[str]:
+    path = directory / RECORD_FILE
     return list(files.read_config(path).get("ready", ())) if os.access(path, os.F_OK) else []
 
 

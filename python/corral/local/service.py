@@ -1,6 +1,7 @@
 """`corral service`: run a deployment of `corral up` as a systemd user service."""
 
 import argparse
+import asyncio
 import os
 import pwd
 import shlex
@@ -14,7 +15,7 @@ from typing import Any, Final
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.http import proxies
 from corral.cowboy import planned_restart
-from corral.local import account_up, hints, nix_store, unit_file, up_options
+from corral.local import account_up, cross_signing, hints, nix_store, unit_file, up_options
 from corral.local.config.file import Configuration
 from corral.local.lookup import Purpose, find_deployment
 from corral.local.servers.redis import write_private
@@ -62,6 +63,7 @@ def install(argv: Sequence[str]) -> int:
     with nullcontext() if _has_process(state) else lifecycle.locked(given.dir):
         _print_replacements(configuration, variables)
         account_up.store_passwords(passwords)
+        account_up.plan_signing(given, may_ask=True)
         configuration.store(save=given.save or configuration.stored != configuration.tables)
         write_private(given.dir / VARIABLES_FILE, unit_file.format_variables(variables))
     unit.parent.mkdir(parents=True, exist_ok=True)
@@ -113,6 +115,8 @@ def _restart_unit(state: Mapping[str, str], directory: Path, *, now: bool) -> in
         print("The service is restarting.")
         return 0
     _systemctl("restart", UNIT)
+    if cross_signing.has_terminal():
+        cross_signing.settle_service(directory)
     return show_status()
 
 
@@ -220,6 +224,8 @@ def show_status() -> int:
         if not _has_process(state):
             print(f"Start it with: {hints.program()} service restart")
         return 1
+    for line in asyncio.run(cross_signing.list_next_steps(directory)):
+        print(line)
     print((directory / USAGE_FILE).read_text(encoding="utf-8"), end="")
     return 0
 

@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from corral.local import account_up, hints
+from corral.local import account_up, cross_signing, hints
 from corral.local.servers import ports
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import agent_host, trial_room
 from corral.local.stack.bridge import (
+    BRIDGE,
     PERSON,
     POSTGRES,
     START_TIMEOUT_S,
@@ -90,14 +91,16 @@ async def _serve(parts: Parts, mode: Mode) -> None:
             await agents.start(*agents.name_processes(*kinds), timeout_s=timeout_s)
     is_new = bridge is not None and await _start_bridge(bridge, mode)
     console = ConsoleSocket.open(parts.directory)
-    summary = f"up: ready; logs in {parts.supervisors[0].logs}"
+    steps = await cross_signing.list_next_steps(parts.directory) if bridge else []
+    state = "running, with a step left" if steps else "ready"
+    summary = f"up: {state}; logs in {parts.supervisors[0].logs}"
     usage = f"Console: {console.link}"
     if bridge:
         usage = format_bridge_usage(bridge, usage, is_new=is_new)
     elif agents:
         summary = _summarise(agents, parts.processes)
         usage = _format_usage(agents, usage)
-    greeting = mode.choose_greeting(parts.directory, summary, usage)
+    greeting = mode.choose_greeting(parts.directory, summary, usage, steps)
     resident = Resident(parts.directory, parts.supervisors, console, parts.default_agent, greeting)
     if agents and not bridge and not mode.is_service:
         await _show_replies(agents, resident)
@@ -119,6 +122,8 @@ async def _start_bridge(stack: BridgeStack, mode: Mode) -> bool:
     status = {} if stack.options.has_synapse else account_up.watch_logins(stack)
     for name in stack.processes:
         _print_starting(name)
+        if name == BRIDGE:
+            await cross_signing.apply_plan(stack.base)
         await stack.start(name)
     if stack.options.has_synapse:
         return await trial_room.set_up(stack)

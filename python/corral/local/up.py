@@ -94,6 +94,8 @@ def _build_parts(given: argparse.Namespace, passwords: Mapping[Path, str]) -> st
     described = given.configuration.description
     given.configuration.store(save=given.save)
     account_up.store_passwords(passwords)
+    if given.consents or not given.service:  # a service follows the plan of its installation
+        account_up.plan_signing(given, may_ask=not given.service)
     if described.bridge is None:
         return _build_agents(_settings(given))
     if given.service and not described.accounts:

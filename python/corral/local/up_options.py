@@ -14,6 +14,7 @@ from corral.local.config.file import ConfigFile, configure
 from corral.local.lookup import Purpose, find_deployment, find_service
 from corral.local.stack import location, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
+from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 
 PROCESSES = (REDIS, RUNNER, DAEMON)
@@ -61,6 +62,8 @@ def parse(
     if given.account and given.a2a and flags.names_program(given, command):
         parser.error("--account is for one agent; give each its own account in corral.toml")
     given.configuration = configure(given, command, file)
+    named = A2A_NAME if given.a2a else AGENT_NAME if flags.names_program(given, command) else ""
+    given.consents = accounts.list_consents(given, given.configuration.description.accounts, named)
     agents = given.configuration.description.agents
     if agents and given.agent != AGENT_NAME:
         parser.error(f"your own agent runs as {next(iter(agents))}; leave out --agent")

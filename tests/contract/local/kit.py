@@ -1,23 +1,48 @@
 """Run `corral up` and the commands around it as a user does: as processes, in one folder."""
 
+import asyncio
 import json
 import os
+import pty
 import signal
 import subprocess
 import sys
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote
 
 from corral.local.say import ROOM_ALIAS, label
 from corral.local.servers.matrix_client import Person, replies_to, shown
-from corral.local.servers.wait import until
+from corral.local.servers.wait import until, until_async
 from corral.local.stack.bridge import PERSON
 from corral.local.stack.topology import base_environment
 from tests.harness.console import Console
 
 WAIT_S = 180.0
+
+
+@dataclass
+class Terminal:
+    process: asyncio.subprocess.Process
+    descriptor: int
+    shown: bytes = b""
+
+    def type(self, line):
+        os.write(self.descriptor, f"{line}\n".encode())
+
+    async def shows(self, text):
+        """Wait for the text, and return everything that was shown."""
+
+        async def is_shown():
+            has_ended = self.process.returncode is not None
+            with suppress(BlockingIOError):
+                self.shown += os.read(self.descriptor, 65_536)
+            assert text.encode() in self.shown or not has_ended, self.shown.decode()
+            return text.encode() in self.shown
+
+        await until_async(is_shown, WAIT_S, repr(text))
+        return self.shown.decode()
 
 
 @dataclass
@@ -77,6 +102,24 @@ class Shell:
                 yield process
             finally:
                 process.terminate()
+
+    @asynccontextmanager
+    async def terminal(self, *words):
+        outer, inner = pty.openpty()
+        os.set_blocking(outer, False)
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), inner)
+        process = await asyncio.create_subprocess_exec(
+            *self.program, *words, cwd=self.folder, env=self.env, start_new_session=True, **streams
+        )
+        terminal = Terminal(process, outer)
+        try:
+            yield terminal
+        finally:
+            with suppress(ProcessLookupError):
+                process.terminate()
+            await process.wait()
+            os.close(inner)
+            os.close(outer)
 
     @contextmanager
     def console(self, *words):

@@ -3,8 +3,6 @@
 import asyncio
 import contextlib
 import json
-import os
-import pty
 import re
 import shlex
 import shutil
@@ -86,34 +84,6 @@ async def ask(person, room, text, reply):
     await person.sees(room, BOT, reply)
 
 
-@contextlib.contextmanager
-def typing(shell, password, *words):
-    """Run `corral up` in a terminal. Yields the process, and what the terminal has shown."""
-    outer, inner = pty.openpty()
-    os.set_blocking(outer, False)
-    shown = bytearray()
-
-    def read():
-        with contextlib.suppress(BlockingIOError):
-            shown.extend(os.read(outer, 65_536))
-        return shown.decode()
-
-    with subprocess.Popen(
-        [*shell.program, "up", *words], cwd=shell.folder, env=shell.env,
-        stdin=inner, stdout=inner, stderr=inner, start_new_session=True,
-    ) as process:  # fmt: skip
-        try:
-            wait.until(lambda: f"Password of {BOT}: " in read(), WAIT_S, "the question")
-            os.write(outer, f"{password}\n".encode())
-            wait.until(lambda: "Ctrl-C ends it" in read() or process.poll(), WAIT_S, "the start")
-            yield process, read()
-        finally:
-            process.terminate()
-            process.wait()
-            os.close(inner)
-            os.close(outer)
-
-
 @pytest.mark.timeout(600)
 async def test_one_command_gives_an_encrypted_chat_that_survives_a_restore(
     shell, server, bot, alice
@@ -162,13 +132,18 @@ async def test_a_typed_password_is_kept_only_if_it_works(shell, server, bot, ali
     key = "A" * 43
     master = {"user_id": BOT, "usage": ["master"], "keys": {f"ed25519:{key}": key}}
     await bot.call("POST", "/keys/device_signing/upload", {"master_key": master})
-    with typing(shell, "mistyped", *flags) as (process, shown):
-        assert process.returncode == 78, shown
-        assert "the password is wrong" in shown
+    async with shell.terminal("up", *flags) as terminal:
+        await terminal.shows(f"Password of {BOT}: ")
+        terminal.type("mistyped")
+        await terminal.shows("the password is wrong")
+        assert await terminal.process.wait() == 78
     assert not list(base.glob("password*"))
-    with typing(shell, BOT_PASSWORD, *flags) as (process, shown):
-        assert "already has cross-signing keys" in shown
-        assert BOT_PASSWORD not in shown
+    async with shell.terminal("up", *flags) as terminal:
+        await terminal.shows(f"Password of {BOT}: ")
+        terminal.type(BOT_PASSWORD)
+        await terminal.shows("already has cross-signing keys")
+        terminal.type("no")
+        assert BOT_PASSWORD not in await terminal.shows("Next step")
     (file,) = base.glob("password*")
     assert file.stat().st_mode & 0o777 == 0o600
     with shell.up(*flags, "--replace-cross-signing"):
@@ -255,6 +230,7 @@ async def test_another_account_reports_a_missing_token_file(shell, a2a_url, serv
         (("--account", BOT, "--allow", BOT), 78, "create a second account"),
         (("--account", BOT, "--allow", "@*:corral.test"), 64, "a whole user id"),
         (("--allow", ALICE), 64, "needs --account"),
+        ((*WHO, "--replace-cross-signing", ALICE), 64, "no agent has the account"),
         (WHO, 64, "no terminal"),
         ((*WHO, "--password-file", "missing"), 78, "missing: cannot be read"),
         ((*WHO, "--password-file", "/dev/stdin"), 78, "not a regular file"),

@@ -42,6 +42,9 @@ class DirectChats:
     async def run(self, synced: asyncio.Event) -> None:
         """Wait for the first sync, so that no reply to an invitation counts as old history."""
         await synced.wait()
+        if not self.account.may_invite.is_set():
+            self.tried.set()  # the bridge starts anyway
+            await self.account.may_invite.wait()
         await periodic.retry(self._open_missing, Backoff(5.0, RETRY_MAX_S))
 
     async def _open_missing(self) -> bool:

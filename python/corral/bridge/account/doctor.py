@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from corral.bridge.account.problems import ADVICE, SHARED
+from corral.bridge.account import signing
+from corral.bridge.account.problems import ADVICE, SHARED, explain_problem
 from corral.bridge.connection import Connection
 from corral.bridge.ledger.database import Ledger, Target, connection, faults_named
 from corral.bridge.settings import BridgeSettings
@@ -36,6 +37,9 @@ async def read_accounts(database: Connection, settings: BridgeSettings) -> list[
         for gap in await database.fetch(_GAPS["list"], agent.account):
             if gap["error_code"] or gap["stalled_s"] > GAP_PATIENCE_S:
                 findings.append(_describe_gap(key, gap))
+        if settings.encryption:
+            keys = await database.fetchrow(signing.SQL["read"], agent.account)
+            findings = _add_signing(findings, key, keys)
     return findings
 
 
@@ -58,10 +62,22 @@ def _describe_gap(agent: str, gap: Any) -> Finding:
     return fault(f"account {agent} in {room_id}", "sync_gap", text, hint)
 
 
+def _add_signing(findings: list[Finding], agent: str, row: Any) -> list[Finding]:
+    """An invitation that waits for the keys has not failed."""
+    advice = signing.explain_unsigned(agent, row)
+    if advice is None:
+        return findings
+    check = f"account {agent}"
+    if row["is_held"]:
+        findings = [one for one in findings if (one.check, one.code) != (check, "chat_not_opened")]
+    text = f"{row['user_id']} {advice.text}"
+    return [*findings, warning(check, "device_unsigned", text, advice.hint)]
+
+
 def _check_account(settings: BridgeSettings, agent: str, row: Any) -> Iterator[Finding]:
     user_id, check = settings.agents[agent].account, f"account {agent}"
     if row is not None and row["problem"] in ADVICE:
-        text, hint = ADVICE[row["problem"]]
+        text, hint = explain_problem(row["problem"], row.get("problem_reason"))
         yield fault(check, row["problem"], f"{user_id} {text}", hint)
         return
     if row is None or row["sync_age_s"] is None:

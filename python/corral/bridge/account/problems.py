@@ -21,6 +21,10 @@ ADVICE: Final = {
     "password_unsupported": Advice(
         "cannot log in: its homeserver does not accept passwords", "use an access token"
     ),
+    "login_refused": Advice(
+        "was refused a login by its homeserver",
+        "sign in to the account in a browser or a Matrix app, and resolve that",
+    ),
     "login_limited": Advice(
         "has logged in too often, and its homeserver asks for a pause",
         "wait a few minutes; the bridge tries again by itself",
@@ -72,7 +76,9 @@ SHARED: Final = Advice(
     "was used in another client, and the agent ignores what its own account writes",
     "give the agent an account of its own, and write to it from yours",
 )
-IDENTITY_KEPT: Final = Advice(
-    "already has cross-signing keys, so apps show the agent's device as unverified or ignore it",
-    "if only the agent uses this account, set replace_cross_signing (--replace-cross-signing)",
-)
+
+
+def explain_problem(code: str, reason: str | None) -> Advice:
+    """`reason` is what the homeserver said when it refused a login."""
+    text, hint = ADVICE[code]
+    return Advice(f'{text}: "{reason}"' if reason else text, hint)

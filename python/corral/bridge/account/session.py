@@ -18,7 +18,7 @@ from mautrix.api import Method
 from mautrix.errors import MatrixConnectionError
 
 from corral.bridge import crashpoints
-from corral.bridge.account.problems import ADVICE, BY_ERRCODE
+from corral.bridge.account.problems import ADVICE, BY_ERRCODE, explain_problem
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError, error_code
@@ -28,17 +28,26 @@ from corral.bridge.matrix.pacing import Pacing
 from corral.bridge.matrix.sync import SYNC_WAIT_S
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.core import files, logs
+from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError
 from corral.core.http.client import open_session
 from corral.core.sqlfiles import load_sql
+from corral.core.text import printable
 
 SQL: Final = load_sql("corral.bridge", "sql/accounts.sql")
 CLIENT: Final = "_matrix/client/v3"
 CONNECT_TIMEOUT_S: Final = 10.0
 LOGIN_TIMEOUT_S: Final = 20.0
 REFUSED_RETRY_S: Final = 900.0  # a refused password is tried again sooner only if it changes
+LOGIN_RETRY_FIRST_S: Final = 10.0
+REASON_MAX_CHARS: Final = 300
 NOT_LOGGED_IN: Final = "not_logged_in"  # for a process that may not log in
+# M_FORBIDDEN is also the code for a device limit or a policy, so only the text tells them apart.
+_BLAMES_PASSWORD: Final = re.compile(
+    r"(?=.*(invalid|wrong|incorrect))(?=.*(password|credential|username))", re.IGNORECASE
+)
+_QUOTED_PROBLEMS: Final = ("login_refused", "login_limited", "password_unsupported")
 _SENDS_EVENT: Final = re.compile(r"/rooms/[^/]+/(send|redact|invite)(/|$)|/(join/|createRoom$)")
 
 T = TypeVar("T")
@@ -70,6 +79,8 @@ class Account:
         self.device_id = ""
         self.logins = 0
         self.problem: str | None = None
+        self.may_invite = asyncio.Event()  # clear while its cross-signing keys may be replaced
+        self.may_invite.set()
         self.pacing = Pacing(agent.account_rate_per_min)
         self.api = Api(homeserver_url, "", http, authorize=self._authorize)
         self._url, self._ledger, self._http = homeserver_url, ledger, http
@@ -77,6 +88,9 @@ class Account:
         self._token = ""
         self._renewing = asyncio.Lock()
         self._refusal = "", "", -math.inf  # a login's password and problem, and when to retry
+        self._refusal_reason = ""
+        self._reported_reason: str | None = None
+        self._login_backoff = Backoff(LOGIN_RETRY_FIRST_S, REFUSED_RETRY_S)
 
     async def request(
         self, method: Method, path: str, body: object = None, **query: str
@@ -90,19 +104,23 @@ class Account:
 
     async def report(self, problem: str | None) -> None:
         """Log and store a change of the account's problem, for `status` and the doctor."""
-        if problem == self.problem:
+        reason = self._refusal_reason if problem in _QUOTED_PROBLEMS else None
+        if problem == self.problem and reason == self._reported_reason:
             return
+        self._reported_reason = reason
         self.problem = problem
         if problem is None:
             _log.info("the account works again", user_id=self.user_id)
         else:
-            advice = ADVICE[problem]
+            advice = explain_problem(problem, reason)
             _log.error(
                 f"the account {advice.text}", user_id=self.user_id, code=problem, hint=advice.hint
             )
         if self._may_log_in:
             with contextlib.suppress(LedgerError):
-                await self._ledger.execute(SQL["save_problem"], self.user_id, problem)
+                await self._ledger.execute(
+                    SQL["save_problem_with_reason"], self.user_id, problem, reason
+                )
 
     async def build_password_auth(self) -> dict[str, Any]:
         """Return the fields with which a login or a sensitive request proves the password."""
@@ -111,6 +129,14 @@ class Account:
             "identifier": {"type": "m.id.user", "user": self.user_id},
             "password": await _read_credential(self.settings.account_password_file),
         }
+
+    async def answer_challenge(self, error: HomeserverError) -> dict[str, Any] | None:
+        """Return the `auth` with which to repeat a refused request, if the password can help."""
+        is_challenge = error.http_status == 401 and not isinstance(error, AccountError)
+        if not is_challenge or error.approval_url or self.settings.account_password_file is None:
+            return None
+        session = {"session": error.session} if error.session else {}
+        return await self.build_password_auth() | session
 
     async def replace_device(self) -> None:
         """Log out. The next request logs in to a new device. This needs a password."""
@@ -250,11 +276,21 @@ class Account:
         except HomeserverError as error:
             if (refusal := _explain_refused_login(error)) is None:
                 raise
-            delay_s = error.retry_after_ms / 1000 if error.http_status == 429 else REFUSED_RETRY_S
+            delay_s = self._choose_login_delay_s(refusal, error)
+            said = error.said.replace(login["password"], "…")
+            self._refusal_reason = printable(said[:REASON_MAX_CHARS])
             self._refusal = login["password"], refusal, time.monotonic() + delay_s
             raise AccountError(refusal) from None
         _log.info("logged in", user_id=self.user_id, device_id=device_id)
+        self._login_backoff.reset()
         return session
+
+    def _choose_login_delay_s(self, problem: str, error: HomeserverError) -> float:
+        if problem == "login_limited" and error.has_delay:
+            return error.retry_after_ms / 1000
+        if problem in ("login_limited", "login_refused"):
+            return self._login_backoff.next_s()
+        return REFUSED_RETRY_S
 
 
 @contextlib.asynccontextmanager
@@ -283,8 +319,12 @@ def _explain_refused_login(error: HomeserverError) -> str | None:
         return "login_limited"
     if error.http_status >= 500 or not error.errcode:
         return None
-    is_wrong = error.http_status in (401, 403)
-    return BY_ERRCODE.get(error.errcode, "password_wrong" if is_wrong else "password_unsupported")
+    if error.errcode in BY_ERRCODE:
+        return BY_ERRCODE[error.errcode]
+    if error.http_status not in (401, 403):
+        return "password_unsupported"
+    is_wrong = not error.said or _BLAMES_PASSWORD.match(error.said)
+    return "password_wrong" if is_wrong else "login_refused"
 
 
 async def _read_credential(path: Path | None) -> str:

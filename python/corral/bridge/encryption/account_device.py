@@ -3,20 +3,24 @@
 It is the device of the account's access token, and its keys arrive in the account's own sync.
 """
 
+import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
 
 from mautrix.api import Method
 
-from corral.bridge.account.problems import IDENTITY_KEPT
 from corral.bridge.account.session import Account, AccountError
 from corral.bridge.connection import Connection
+from corral.bridge.encryption.account_signer import AccountSigner
 from corral.bridge.encryption.device import ONE_TIME_KEYS, DeviceOwner
 from corral.bridge.encryption.homeserver import KeyClient
-from corral.bridge.encryption.protocol import Identity, Json, section
+from corral.bridge.encryption.protocol import Json, section
+from corral.bridge.encryption.store import KeyStore
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.api import HomeserverError
+from corral.bridge.matrix.fields import as_list
 from corral.core import logs
 
 _log = logs.get(__name__)
@@ -37,15 +41,24 @@ class AccountDevice(DeviceOwner):
 
     _client: AccountKeyClient
 
+    def __init__(
+        self, client: AccountKeyClient, store: KeyStore, *, agent: str, **callbacks: Any
+    ) -> None:
+        super().__init__(client, store, **callbacks)
+        self._signer = AccountSigner(agent, client.account, client, store.ledger)
+
     @contextlib.asynccontextmanager
     async def receive_keys(self) -> AsyncIterator[None]:
         """Publish the device. Keys can arrive until the block ends."""
         await self._start()
         self._receiving_since = time.monotonic()
+        signing = asyncio.create_task(self._signer.watch(self._state.identity))
         try:
             yield
         finally:
             self._receiving_since = None
+            signing.cancel()
+            await asyncio.wait([signing])
 
     async def store_sync(
         self, response: Json, advance: Callable[[Connection | Ledger], Awaitable[None]]
@@ -56,6 +69,8 @@ class AccountDevice(DeviceOwner):
             await self._client.announce_revision(self._state.revision)
         else:
             await advance(self._store.ledger)
+        if self._client.user_id in as_list(section(response, "device_lists").get("changed")):
+            self._signer.keys_changed.set()
         await self._refill_keys(response)
 
     async def _choose_device(self, announced: int, published: Json, *, exists: bool) -> None:
@@ -99,14 +114,12 @@ class AccountDevice(DeviceOwner):
             hint="if it cannot read new messages, give it a new access token",
         )
 
-    async def _cross_sign(self, published: Json) -> None:
-        account = self._client.account
-        is_foreign = has_foreign_identity(published, self._state.identity)
-        if is_foreign and not account.settings.replace_cross_signing:
-            text, hint = IDENTITY_KEPT
-            _log.warning(f"the account {text}", user_id=account.user_id, hint=hint)
-            return
-        await super()._cross_sign(published)
+    async def _resume_device(self) -> None:
+        await super()._resume_device()
+        await self._cross_sign()  # which records the state, and uses up a needless consent
+
+    async def _cross_sign(self) -> None:
+        await self._signer.sign_device(self._state.identity)
 
     async def _request_optional(self, method: Method, path: str, body: Json) -> None:
         """Prove the password if the homeserver asks for it."""
@@ -118,13 +131,6 @@ class AccountDevice(DeviceOwner):
             except AccountError:
                 raise
             except HomeserverError as error:
-                if error.http_status == 401:
-                    session = {"session": error.session} if error.session else {}
-                    body = body | {"auth": await account.build_password_auth() | session}
+                if auth := await account.answer_challenge(error):
+                    body = body | {"auth": auth}
         await super()._request_optional(method, path, body)
-
-
-def has_foreign_identity(published: Json, identity: Identity) -> bool:
-    """Whether a `/keys/query` response shows cross-signing keys that another client has made."""
-    existing = section(published, "master_keys", identity.user_id).get("keys")
-    return bool(existing) and existing != identity.cross_signing_keys()["master_key"]["keys"]

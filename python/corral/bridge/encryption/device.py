@@ -13,7 +13,7 @@ from typing import Any, Final
 from mautrix.api import Method
 from mautrix.errors import MatrixConnectionError
 
-from corral.bridge.encryption import crashpoints, protocol
+from corral.bridge.encryption import crashpoints, protocol, verification
 from corral.bridge.encryption.homeserver import KeyClient, is_refusal
 from corral.bridge.encryption.protocol import ONE_TIME_KEY, Json, OlmEvent, read_identifier, section
 from corral.bridge.encryption.store import DeviceState, KeyStore
@@ -32,7 +32,8 @@ _log = logs.get(__name__)
 
 class DeviceOwner:
     """`register` creates the ghost's account and returns a problem or None. `keys_arrived` and
-    `session_broken` (with the other device's user and Curve25519 key) must not block."""
+    `session_broken` (with the other device's user and Curve25519 key) must not block.
+    `answers` selects the users whose verification requests get a response."""
 
     _state: DeviceState
 
@@ -44,12 +45,14 @@ class DeviceOwner:
         register: Callable[[], Awaitable[object]],
         keys_arrived: Callable[[], None],
         session_broken: Callable[[str, str], None],
+        answers: Callable[[str], bool] = lambda _: True,
     ) -> None:
         self._client = self._device = client
         self._store = store
         self._register = register
         self._keys_arrived = keys_arrived
         self._session_broken = session_broken
+        self._answers = answers
         self._receiving_since: float | None = None
 
     @property
@@ -98,7 +101,7 @@ class DeviceOwner:
             crashpoint(crashpoints.DEVICE)
         self._device = await self._client.as_device(self._state.identity.device_id)
         if self._state.published and self._state.identity.is_cross_signed(published):
-            await self._upload_keys()
+            await self._resume_device()
         else:
             await self._publish_device(published)
 
@@ -117,6 +120,9 @@ class DeviceOwner:
             state.replace_device(announced)
         _log.warning("replacing an outdated encryption device", ghost=self._client.user_id)
 
+    async def _resume_device(self) -> None:
+        await self._upload_keys()
+
     async def _publish_device(self, published: Json) -> None:
         """Every step can be repeated."""
         identity = self._state.identity
@@ -124,7 +130,7 @@ class DeviceOwner:
         if not self._state.published:
             await self._generate_keys(ONE_TIME_KEYS, fallback=True)
         await self._upload_keys()
-        await self._cross_sign(published)
+        await self._cross_sign()
         for old in section(published, "device_keys", ghost):
             if old.startswith(DEVICE_PREFIX) and old != device_id:
                 await self._request_optional(Method.DELETE, f"devices/{old}", {})
@@ -133,9 +139,9 @@ class DeviceOwner:
             state.published = True
         _log.info("encryption device published", ghost=ghost, device_id=device_id)
 
-    async def _cross_sign(self, published: Json) -> None:
+    async def _cross_sign(self) -> None:
         identity = self._state.identity
-        signed = {identity.user_id: {identity.device_id: identity.device_keys(cross_signed=True)}}
+        signed = identity.device_signature()
         await self._request_optional(
             Method.POST, "keys/device_signing/upload", identity.cross_signing_keys()
         )
@@ -206,8 +212,9 @@ class DeviceOwner:
         events = section(response, "to_device").get("events", [])
         if events:
             crashpoint(crashpoints.SYNCED)
+        decrypted: list[Json] = []
         async with self._update_state() as (store, state):
-            broken = [await _store_event(store, state, event) for event in events]
+            broken = [await _store_event(store, state, event, decrypted) for event in events]
             state.sync_position = response["next_batch"]
             if events and not outdated:  # an outdated state must never look current
                 state.revision += 1
@@ -218,11 +225,19 @@ class DeviceOwner:
             self._keys_arrived()
         for message in filter(None, broken):
             self._session_broken(message.sender, message.sender_key)
+        for request in filter(verification.is_device_request, [*events, *decrypted]):
+            if self._answers(request["sender"]):
+                await verification.cancel_device_request(self._device, request)
         return bool(events)
 
 
-async def _store_event(store: KeyStore, state: DeviceState, event: Any) -> OlmEvent | None:
-    """Process one to-device event. Returns it if it shows that an Olm session is broken."""
+async def _store_event(
+    store: KeyStore, state: DeviceState, event: Any, decrypted: list[Json]
+) -> OlmEvent | None:
+    """Process one to-device event, and add its plaintext to `decrypted`.
+
+    Returns the event if it shows that an Olm session is broken.
+    """
     try:
         if section(event).get("type") == protocol.WITHHELD:
             names = [
@@ -245,6 +260,7 @@ async def _store_event(store: KeyStore, state: DeviceState, event: Any) -> OlmEv
         state.resets += 1
     await store.save_session(*peer, session)
     try:
+        decrypted.append(message.parse_payload(plaintext))
         key = message.room_key(plaintext)
     except ValueError:
         return None

@@ -3,11 +3,11 @@
 from datetime import timedelta
 from typing import Final
 
-from corral.bridge.account.problems import IDENTITY_KEPT
+from corral.bridge.account import signing
 from corral.bridge.account.service import locate_homeserver
 from corral.bridge.account.session import open_accounts
 from corral.bridge.encryption import protocol
-from corral.bridge.encryption.account_device import AccountKeyClient, has_foreign_identity
+from corral.bridge.encryption.account_device import AccountKeyClient
 from corral.bridge.encryption.homeserver import KeyClient
 from corral.bridge.encryption.service import key_clients, key_store
 from corral.bridge.encryption.store import SQL, KeyStore
@@ -55,13 +55,16 @@ async def _check_device(store: KeyStore, client: KeyClient) -> Finding:
     if state.revision < announced:
         text = f"{name} was restored from a backup"
         return fault(CHECK, "device_outdated", text, "restart the bridge to replace the device")
-    if isinstance(client, AccountKeyClient) and has_foreign_identity(published, state.identity):
-        return warning(
-            CHECK, "device_unsigned", f"{ghost} {IDENTITY_KEPT.text}", IDENTITY_KEPT.hint
-        )
+    if isinstance(client, AccountKeyClient):
+        row = await store.ledger.fetchrow(signing.SQL["read"], ghost)
+        if row is not None and row["state"] != signing.SigningState.SIGNED:
+            # The account's own check has the warning.
+            return ok(CHECK, f"{name} is published; fingerprint {state.identity.device.ed25519}")
     if not state.identity.is_cross_signed(published):
         text = f"{name} is not cross-signed, so strict clients withhold their keys"
         hint = "let the homeserver accept the ghost's cross-signing keys, then restart the bridge"
+        if isinstance(client, AccountKeyClient):
+            hint = "restart the bridge; `status` then has the next step"
         return warning(CHECK, "device_unsigned", text, hint)
     return ok(CHECK, f"{name} is cross-signed; fingerprint {state.identity.device.ed25519}")
 

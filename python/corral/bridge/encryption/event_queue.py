@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final
 
 from corral.bridge import periodic
 from corral.bridge.domain import Reason
-from corral.bridge.encryption import crashpoints
+from corral.bridge.encryption import crashpoints, verification
 from corral.bridge.encryption.inbound import Failure, event_ids
 from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.outcomes import Outcome
@@ -56,7 +56,8 @@ class QueueFullError(BridgeError):
 class QueueOptions:
     """`skips(sender, room_id)` selects events that need no decrypting, such as our own.
     `receiving_s` returns how long keys have been able to arrive. `check_plaintext` marks an
-    unencrypted event as untrusted. `was_answered` looks for a ghost's reply to an event."""
+    unencrypted event as untrusted. `was_answered` looks for a ghost's reply to an event.
+    `cancel_verification` responds to such a request, and returns False to be called again."""
 
     capacity: int
     key_wait_s: float
@@ -64,6 +65,7 @@ class QueueOptions:
     receiving_s: Callable[[], float]
     check_plaintext: Callable[[Json], Awaitable[Json]] | None = None
     was_answered: Callable[[Json], Awaitable[bool]] | None = None
+    cancel_verification: Callable[[Json], Awaitable[bool]] | None = None
 
 
 class EventQueue:
@@ -96,6 +98,7 @@ class EventQueue:
 
         An encrypted room's unencrypted events are queued too, even if nothing waits ahead of them:
         a retried transaction must queue everything that its first attempt left out.
+        So is a verification request in any room.
         """
         if enabled := list(filter(None, map(_room_turning_encrypted, events))):
             await self._ledger.execute(SQL["add_encrypted_rooms"], enabled)
@@ -104,10 +107,13 @@ class EventQueue:
         if others := {room for room, _ in placed if room} - encrypted:
             rows = await self._ledger.fetch(SQL["encrypted_rooms"], list(others))
             encrypted |= {row["room_id"] for row in rows}
-        return (
-            [event for room, event in placed if room not in encrypted],
-            [event for room, event in placed if room in encrypted],
-        )
+        immediate, queued = [], []
+        for room, event in placed:
+            if room in encrypted or (room and verification.is_room_request(event)):
+                queued.append(event)
+            else:
+                immediate.append(event)
+        return immediate, queued
 
     def _room_of(self, event: Any) -> str | None:
         try:
@@ -192,6 +198,10 @@ class EventQueue:
         except Exception as error:  # no homeserver has checked this content: do not block the room
             _log.error("internal error in admission", **logs.fault(error))
             outcome = Failure.MALFORMED
+        if outcome is None:
+            if not self._is_overdue(waited_s):
+                return False
+            outcome = Outcome.IGNORED
         if isinstance(outcome, Failure):
             final = outcome in {Failure.MALFORMED, Failure.WITHHELD} or REFUSED in event
             if not final and not self._is_overdue(waited_s):
@@ -201,7 +211,8 @@ class EventQueue:
         await self._finish(event["room_id"], event["event_id"], outcome)
         return True
 
-    async def _admit_event(self, event: Json, admit: Admit) -> Outcome | Failure:
+    async def _admit_event(self, event: Json, admit: Admit) -> Outcome | Failure | None:
+        """Returns None for a verification request that could not be cancelled yet."""
         if event.get("type") == ENCRYPTED:
             if not event.get("content"):
                 return Outcome.REDACTED
@@ -217,6 +228,8 @@ class EventQueue:
             event = result
         elif self._options.check_plaintext:
             event = await self._options.check_plaintext(event)
+        if self._options.cancel_verification and verification.is_room_request(event):
+            return Outcome.IGNORED if await self._options.cancel_verification(event) else None
         if "m.new_content" in section(event, "content") and (
             event.get(UNTRUSTED) or event.get(REFUSED)
         ):

@@ -174,10 +174,21 @@ class Identity:
         }
         return self._sign(keys, self.account, *([self.self_signing] if cross_signed else []))
 
-    def cross_signing_keys(self) -> Json:
-        """The body of `/keys/device_signing/upload`."""
+    def device_signature(self) -> Json:
+        """The body of `/keys/signatures/upload`."""
+        return {self.user_id: {self.device_id: self.device_keys(cross_signed=True)}}
+
+    def cross_signing_keys(self, *, replaces: bool = False) -> Json:
+        """The body of `/keys/device_signing/upload`.
+
+        If it `replaces` an app's keys, it also has a user-signing key that is never used. The
+        homeserver would keep the old one, and the account's apps would reject that mixture.
+        """
+        signers = {"master": self.master, "self_signing": self.self_signing}
+        if replaces:
+            signers["user_signing"] = Account()
         body = {}
-        for usage, key in (("master", self.master), ("self_signing", self.self_signing)):
+        for usage, key in signers.items():
             keys = {f"ed25519:{_public_key(key)}": _public_key(key)}
             public = {"user_id": self.user_id, "usage": [usage], "keys": keys}
             body[f"{usage}_key"] = self._sign(public, self.master)
@@ -309,13 +320,18 @@ class OlmEvent:
         sender_key = Curve25519PublicKey.from_base64(self.sender_key)
         return self._identity.account.create_inbound_session(sender_key, pre_key)
 
-    def room_key(self, plaintext: bytes) -> RoomKey:
-        """Parse the decrypted event as a room key. Forwarded keys are not accepted."""
+    def parse_payload(self, plaintext: bytes) -> Json:
+        """Return the decrypted event."""
         payload, ours = _decode(plaintext), self._identity.device
-        content = section(payload, "content")
         recipient = (payload.get("recipient"), section(payload, "recipient_keys").get("ed25519"))
         if payload.get("sender") != self.sender or recipient != (ours.user_id, ours.ed25519):
             raise ValueError("the payload names another sender or recipient")
+        return payload
+
+    def room_key(self, plaintext: bytes) -> RoomKey:
+        """Parse the decrypted event as a room key. Forwarded keys are not accepted."""
+        payload = self.parse_payload(plaintext)
+        content = section(payload, "content")
         if (payload.get("type"), content.get("algorithm")) != (ROOM_KEY, MEGOLM):
             raise ValueError("not a Megolm room key")
         session = InboundGroupSession(vodozemac.SessionKey(str(content.get("session_key"))))

@@ -17,7 +17,7 @@ import aiohttp
 from corral.bridge import ids
 from corral.bridge.account.session import Account
 from corral.bridge.domain import Reason
-from corral.bridge.encryption import inbound
+from corral.bridge.encryption import inbound, verification
 from corral.bridge.encryption.account_device import AccountDevice, AccountKeyClient
 from corral.bridge.encryption.device import DeviceOwner
 from corral.bridge.encryption.event_queue import Admit, EventQueue, QueueOptions
@@ -32,6 +32,7 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.ids import Stage
 from corral.bridge.incoming import REFUSED, UNTRUSTED
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.limits import UNLISTED_SENDER
 from corral.bridge.matrix.api import REQUEST_ERRORS, Api
 from corral.bridge.matrix.messages import OUR_ID, PARTIAL
 from corral.bridge.matrix.sync import SYNC_WAIT_S
@@ -95,6 +96,7 @@ class Encryption:
         ignores: Callable[[str, str], object],
     ) -> None:
         self._ledger = ledger
+        self._ignores = ignores
         self.store = key_store(settings, ledger)
         self._trust = DeviceTrust(ledger, cross_signed_only=settings.encryption_cross_signed_only)
         self._owners: list[DeviceOwner] = []
@@ -112,10 +114,13 @@ class Encryption:
             lambda: min((owner.receiving_s for owner in self._owners), default=0.0),
             self._check_plaintext,
             self._was_answered,
+            self._cancel_verification,
         )
         self.queue = EventQueue(ledger, options, self.decrypt, counts)
         self.account_devices = {
-            agent: AccountDevice(ghost.client, self.store, **self._make_callbacks(ghost, _skip))
+            agent: AccountDevice(
+                ghost.client, self.store, agent=agent, **self._make_callbacks(ghost, _skip)
+            )
             for agent, ghost in self.ghosts.items()
             if isinstance(ghost.client, AccountKeyClient)
         }
@@ -124,8 +129,21 @@ class Encryption:
         )
 
     def _make_callbacks(self, ghost: Ghost, register: Callable[[], Any]) -> dict[str, Any]:
-        broken = ghost.olm.session_broken
-        return {"register": register, "keys_arrived": self.queue.wake, "session_broken": broken}
+        def answers(sender: str) -> bool:
+            return sender == ghost.client.user_id or self._ignores(sender, "") != UNLISTED_SENDER
+
+        return {
+            "register": register,
+            "keys_arrived": self.queue.wake,
+            "session_broken": ghost.olm.session_broken,
+            "answers": answers,
+        }
+
+    async def _cancel_verification(self, event: Json) -> bool:
+        for ghost in self.ghosts.values():
+            if ghost.client.user_id == event["content"].get("to"):
+                return await verification.cancel_room_request(ghost.client, ghost.rooms, event)
+        return True
 
     async def check_key(self) -> None:
         """Wait for the database. Raises `WrongKeyError` if it was written with another key."""

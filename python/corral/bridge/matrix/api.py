@@ -7,6 +7,7 @@ redirects. Response size is limited, and errors keep the delay that a 429 asks f
 import contextlib
 import json
 import logging
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -16,12 +17,14 @@ from mautrix.api import HTTPAPI
 from mautrix.errors import MatrixConnectionError, MatrixRequestError
 from yarl import URL
 
-from corral.bridge.matrix.fields import as_text
+from corral.bridge.matrix.fields import as_dict, as_text
 from corral.core.http.client import find_cause
 
 RESPONSE_MAX_BYTES: Final = 32 * 1024 * 1024
 RETRY_AFTER_DEFAULT_MS: Final = 1_000
 RETRY_AFTER_MAX_MS: Final = 10 * 60 * 1_000
+_APPROVAL_STAGES: Final = ("m.oauth", "org.matrix.cross_signing_reset")
+_PRINTABLE_URL: Final = re.compile(r"https?://[!-~]{1,2000}")
 
 T = TypeVar("T")
 
@@ -34,6 +37,8 @@ class HomeserverError(MatrixRequestError):
 
     is_soft_logout = False  # the token has expired, but its device still exists
     session = ""  # of the user-interactive authentication that a 401 asks for
+    approval_url = ""  # where that authentication takes place in a browser
+    has_delay = False  # `retry_after_ms` is the server's, and not the default
 
     def __init__(self, status: int, errcode: str, retry_after_ms: int, said: str) -> None:
         super().__init__(f"HTTP {status} {errcode}".strip())
@@ -177,15 +182,26 @@ async def _raise_for_status(response: ClientResponse) -> None:
         return
     fields = _parse_object(await _read_limited(response, RESPONSE_MAX_BYTES)) or {}
     errcode, said = fields.get("errcode"), fields.get("error")
+    delay_ms = _retry_after_ms(fields, response.headers.get("Retry-After"))
     error = HomeserverError(
         response.status,
         errcode if isinstance(errcode, str) else "",
-        _retry_after_ms(fields, response.headers.get("Retry-After")),
+        RETRY_AFTER_DEFAULT_MS if delay_ms is None else delay_ms,
         said if isinstance(said, str) else "",
     )
     error.is_soft_logout = fields.get("soft_logout") is True
     error.session = as_text(fields.get("session")) or ""
+    error.approval_url = _find_approval_url(fields)
+    error.has_delay = delay_ms is not None
     raise error
+
+
+def _find_approval_url(fields: dict[str, Any]) -> str:
+    for stage in _APPROVAL_STAGES:
+        url = as_text(as_dict(fields, "params", stage).get("url")) or ""
+        if _PRINTABLE_URL.fullmatch(url):
+            return url
+    return ""
 
 
 async def _read_limited(response: ClientResponse, max_bytes: int) -> bytes:
@@ -206,13 +222,13 @@ def _parse_object(raw: bytes) -> dict[str, Any] | None:
     return answer if isinstance(answer, dict) else None
 
 
-def _retry_after_ms(fields: dict[str, Any], header: str | None) -> int:
+def _retry_after_ms(fields: dict[str, Any], header: str | None) -> int | None:
     """Read the delay from the header (seconds) or, for older servers, the body (milliseconds)."""
-    value: float = RETRY_AFTER_DEFAULT_MS
+    value: float = 0
     in_body = fields.get("retry_after_ms")
     if header is not None and header.isascii() and header.isdigit():
         value = int(header) * 1_000
     if isinstance(in_body, int | float) and not isinstance(in_body, bool):
         value = in_body
-    # NaN fails this comparison and gets the default too.
-    return int(min(value, RETRY_AFTER_MAX_MS)) if value > 0 else RETRY_AFTER_DEFAULT_MS
+    # NaN fails this comparison too.
+    return int(min(value, RETRY_AFTER_MAX_MS)) if value > 0 else None

@@ -121,8 +121,9 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     ),
     Reason.MERGED: "This message is answered together with your earlier one.",
     Reason.KEY_WITHHELD: (
-        "I cannot read this message: your client withheld its key. Verify my session, or let your "
-        "client send to unverified sessions, and send it again."
+        "I cannot read this message: your client withheld its key. Let your client send to "
+        "unverified sessions, and send it again. If that fails, ask my operator to check that my "
+        "session is cross-signed."
     ),
     Reason.UNENCRYPTED: (
         "This message was not encrypted, so it was not applied. Send it as an encrypted message."

@@ -182,4 +182,5 @@ DELETE FROM bridge_olm_sessions WHERE (device_id, peer, session_id) IN (
 );
 
 -- name: reset
-TRUNCATE bridge_devices, bridge_olm_sessions, bridge_room_keys, bridge_message_indexes;
+TRUNCATE bridge_devices, bridge_olm_sessions, bridge_room_keys, bridge_message_indexes,
+         bridge_cross_signing;

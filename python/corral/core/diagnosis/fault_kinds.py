@@ -30,7 +30,7 @@ CODES: Final[Mapping[Kind, str]] = {
         prerequisite_missing schedule_paused schedule_room webhook_refused
         account_deactivated account_locked device_in_use homeserver_over_limit password_unsupported
         password_wrong terms_not_accepted token_expired token_of_other_user token_unknown
-        token_without_device
+        login_refused token_without_device
         api_key_exposed certificate_expiring certificate_invalid restart_loop unit_failed
         units_unchecked *_fault
     """,

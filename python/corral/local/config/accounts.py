@@ -22,9 +22,7 @@ PASSWORD: Final = "account_password_file"  # noqa: S105
 TOKEN: Final = "account_token_file"  # noqa: S105
 AGENT_KEYS: Final = ("account", PASSWORD, TOKEN)
 BRIDGE_KEYS: Final = ("allowed_senders", "homeserver_url")
-FLAGS: Final = (
-    "account", "password_file", "token_file", "homeserver", "allow", "replace_cross_signing",
-)  # fmt: skip
+FLAGS: Final = ("account", "password_file", "token_file", "homeserver", "allow")
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -44,7 +42,14 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         help="who may use the agent, such as @me:example.org; repeatable",
     )
     add("--homeserver", type=own_agent.http_url, metavar="URL", help="default: from .well-known")
-    add("--replace-cross-signing", action="store_true", help="replace the keys that an app made")
+    add(
+        "--replace-cross-signing",
+        action="append",
+        nargs="?",
+        type=_parse_user_id,
+        metavar="USER",
+        help="replace the keys that an app gave this account, once; repeatable",
+    )
 
 
 def _parse_user_id(text: str) -> str:
@@ -61,6 +66,25 @@ def list_accounts(tables: Mapping[str, Any]) -> dict[str, str]:
         for name, entry in (entries.items() if isinstance(entries, Mapping) else ())
         if isinstance(entry, Mapping) and "account" in entry
     }
+
+
+def list_consents(given: argparse.Namespace, accounts: Mapping[str, str], agent: str) -> list[str]:
+    """Return the accounts that `--replace-cross-signing` names.
+
+    Alone, it means the account of `agent`, or else the first one.
+    """
+    if given.replace_cross_signing and not accounts:
+        raise UsageError("--replace-cross-signing needs --account")
+    consents = []
+    for named in given.replace_cross_signing or ():
+        user_id = named or given.account or accounts.get(agent) or next(iter(accounts.values()))
+        if user_id not in accounts.values():
+            raise UsageError(
+                f"--replace-cross-signing: no agent has the account {user_id}",
+                hint=f"name one of {', '.join(accounts.values())}",
+            )
+        consents.append(user_id)
+    return consents
 
 
 def locate_typed_password(directory: Path, account: str) -> Path:
@@ -140,13 +164,14 @@ def _set_account(agent: Tables, bridge: Tables, flags: Mapping[str, Any]) -> Non
     if flags.keys() & {"password_file", "token_file"} or old not in (None, new):
         agent.pop(PASSWORD, None)
         agent.pop(TOKEN, None)
+    if old not in (None, new):
+        agent.pop("replace_cross_signing", None)
     if old and str(old).partition(":")[2] != str(new).partition(":")[2]:
         bridge.pop("homeserver_url", None)
     for flag, table, key in (
         ("account", agent, "account"),
         ("password_file", agent, PASSWORD),
         ("token_file", agent, TOKEN),
-        ("replace_cross_signing", agent, "replace_cross_signing"),
         ("allow", bridge, "allowed_senders"),
         ("homeserver", bridge, "homeserver_url"),
     ):

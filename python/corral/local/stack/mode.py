@@ -1,6 +1,7 @@
 """Who runs a deployment: a program, a person in a terminal, or systemd."""
 
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -19,12 +20,18 @@ class Mode:
     owns_process: bool = False
     is_service: bool = False
 
-    def choose_greeting(self, directory: Path, summary: str, usage: str) -> str:
-        """`usage` has a password and a token, which must not reach the journal."""
+    def choose_greeting(
+        self, directory: Path, summary: str, usage: str, steps: Sequence[str] = ()
+    ) -> str:
+        """`usage` has a password and a token, which must not reach the journal.
+
+        `steps` are left to do. They are not stored, because they can be done while it runs.
+        """
         write_private(directory / USAGE_FILE, usage + "\n")
         if self.is_service:
-            return f"{summary}; `{hints.program()} service status` shows how to use it"
-        return f"{summary}; Ctrl-C ends it\n{usage}"
+            summary += f"; `{hints.program()} service status` shows how to use it"
+            return "\n".join([summary, *steps])
+        return "\n".join([f"{summary}; Ctrl-C ends it", *steps, usage])
 
     async def stay(self, resident: Resident) -> None:
         if self.owns_process:

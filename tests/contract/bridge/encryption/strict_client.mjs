@@ -1,26 +1,9 @@
 // matrix-js-sdk with Rust crypto, trusting cross-signed devices only, as Element does.
 // Arguments: homeserver URL, ghost. Prints what the person saw, as JSON.
 import { createCipheriv, createHash, randomBytes, randomUUID } from "node:crypto";
-import { setTimeout as pause } from "node:timers/promises";
+import { connect, createClient, setUpEncryption, until } from "./js_sdk.mjs";
 
-// Node 20 lacks this.
-Promise.withResolvers ??= () => {
-  let resolve, reject;
-  const promise = new Promise((...both) => ([resolve, reject] = both));
-  return { promise, resolve, reject };
-};
-console.log = console.debug = console.info = console.trace = () => {};
-const { createClient } = await import("matrix-js-sdk");
-const { OnlySignedDevicesIsolationMode } = await import("matrix-js-sdk/lib/crypto-api/index.js");
 const [baseUrl, ghost] = process.argv.slice(2);
-
-async function until(what, find) {
-  for (const deadline = Date.now() + 60_000; Date.now() < deadline; await pause(50)) {
-    const found = await find();
-    if (found) return found;
-  }
-  throw new Error(`timed out waiting for ${what}`);
-}
 
 async function register() {
   const login = await createClient({ baseUrl }).registerRequest({
@@ -28,16 +11,11 @@ async function register() {
     password: randomUUID(),
     auth: { type: "m.login.dummy" },
   });
-  const { user_id: userId, device_id: deviceId, access_token: accessToken } = login;
-  return createClient({ baseUrl, userId, deviceId, accessToken });
+  return connect(baseUrl, login);
 }
 
 const client = await register();
-await client.initRustCrypto({ useIndexedDB: false });
-await client.startClient();
-const crypto = client.getCrypto();
-await crypto.bootstrapCrossSigning({ authUploadDeviceSigningKeys: (request) => request(null) });
-crypto.setDeviceIsolationMode(new OnlySignedDevicesIsolationMode());
+const crypto = await setUpEncryption(client, { isStrict: true });
 
 // The SDK leaves attachments to the application.
 const aes = (key, iv, data) => createCipheriv("aes-256-ctr", key, iv).update(data);

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import secrets
-import shutil
 from pathlib import Path
 
 import pytest
@@ -21,7 +20,6 @@ from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import Service
 from corral.local.stack.bridge import BRIDGE
-from tests.harness import npm
 from tests.harness.bridge.encrypted_stack import (
     GHOST,
     TIMEOUT_S,
@@ -30,6 +28,7 @@ from tests.harness.bridge.encrypted_stack import (
     second_device,
     secret_text,
 )
+from tests.harness.bridge.js_person import install_script
 from tests.harness.bridge.nio_person import ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -72,9 +71,8 @@ async def sees_device(person, device_id):
 
 
 async def test_matrix_js_sdk_that_trusts_only_signed_devices(stack, tmp_path):
-    prefix = await asyncio.to_thread(npm.prefix, "matrix-js-sdk", "matrix-js-sdk@37.5.0")
-    (tmp_path / "node_modules").symlink_to(prefix / "node_modules")
-    script = shutil.copy(Path(__file__).with_name("strict_client.mjs"), tmp_path)
+    source = Path(__file__).with_name("strict_client.mjs")
+    script = await asyncio.to_thread(install_script, source, tmp_path)
     node = await asyncio.create_subprocess_exec(
         "node", script, stack.homeserver.url, GHOST, stdout=asyncio.subprocess.PIPE
     )

@@ -149,7 +149,7 @@ class StubHomeserver:
     def _record_to_devices(self, sender, kind, messages):
         for owner, devices in messages.items():
             for device, content in devices.items():
-                if kind == "m.room.encrypted":
+                if kind in ("m.room.encrypted", "m.key.verification.cancel"):
                     self.to_devices[owner, device].append({"sender": sender, "content": content})
                 elif kind == "m.room_key.withheld":
                     self.withheld.append((owner, device, content["code"]))

@@ -59,7 +59,7 @@ class Phone:
             for post in self.chat.find_posts("ciphertext", room):
                 with contextlib.suppress(ValueError):
                     content = protocol.decrypt_event(key, room, post)["content"]
-                    contents[content["body"]] = content
+                    contents[content.get("body")] = content
         return contents
 
 
