@@ -226,6 +226,15 @@ async def test_a_withdrawn_question_is_closed_and_the_reply_arrives_across_kills
     assert chain.runs("later") == 0
 
 
+async def test_a_usage_limit_suggests_a_retry_that_can_be_sent_as_it_is(room):
+    await room.ask("fail You hit your weekly limit, resets 3pm (Asia/Tokyo)")
+    notice = (await room.final("weekly usage limit"))["body"]
+    await room.person.say(room.id, notice.split("`")[1])
+    await room.sees("06:01 UTC. `!unschedule")
+    await room.person.say(room.id, "!cancel")
+    await room.sees("Cancelled retry")
+
+
 async def test_commands_work_as_replies_and_an_error_keeps_the_text(room):
     await room.ask("hello")
     reply = await room.sees("echo: hello")

@@ -94,7 +94,7 @@ async def test_a_timed_retry_runs_once_after_a_kill(stack, alice, room, point):
     await stack.until("SELECT state = 'ended' FROM bridge_schedules WHERE event_id = $1", command)
     await stack.idle()
     # A kill during the call leaves its outcome unknown, and then the agent may not have it.
-    is_unknown = "unknown" in shown(alice.replies(room, command)[1])["body"]
+    is_unknown = "unknown" in shown(alice.replies(room, command)[1])
     assert stack.agent.starts(text) in ((1, 2) if is_unknown else (2,))
 
 
