@@ -190,23 +190,21 @@ async def test_the_model_learns_that_an_expired_question_was_not_refused(lab, ag
 
 
 @pytest.mark.parametrize("agent", AGENTS)
-@pytest.mark.parametrize("end", ["interrupted", "timeout"])
-async def test_a_notice_names_the_running_command(lab, agent, end):
+async def test_a_notice_lists_the_finished_or_running_command(lab, agent):
     settings = {"working_directory": str(lab.work), "permissions": "allow"}
-    settings |= {"turn_timeout_s": 25} if end == "timeout" else {}
     async with house_with(runner_for(lab, agent) | settings) as house:
         share_channels(house.deployment, lab)
         await house.start()
-        chat, command = Chat(house), f"touch {agent}-{end}; sleep 60"
-        entry = await chat.send("RUN{{" + command + "}} ESCALATE THEN{{ok}} HOLD{{never}}")
-        if end == "interrupted":
-            await until_true((lab.work / f"{agent}-{end}").exists, PATIENCE_S, "the command")
-            await house.slay(RUNNER)
-            await house.start(RUNNER)
-        notice = await chat.reply(entry)
-        assert notice.outcome == end
+        chat, command = Chat(house), f"touch {agent}-started; sleep 600"
+        notice = await chat.say("RUN{{touch done}} ESCALATE HTTP400")
+        assert re.search(rb"\n\nFinished: ran `[^`]*touch done[^`]*`\. There", notice.content)
+        chat = Chat(house, channel="other")
+        entry = await chat.send("RUN{{" + command + "}} ESCALATE")
+        await until_true((lab.work / f"{agent}-started").exists, PATIENCE_S, "the command")
+        await house.slay(RUNNER)
+        await house.start(RUNNER)
         listed = rf"\n\nStarted, result unknown: `[^`]*{command}[^`]*`\. There may be more\."
-        assert re.search(listed, notice.content.decode()), notice.content
+        assert re.search(listed, (await chat.reply(entry)).content.decode())
 
 
 def call(tool, **arguments):

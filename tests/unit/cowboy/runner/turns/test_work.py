@@ -127,6 +127,15 @@ async def test_an_active_agent_is_reported_although_nothing_changes(runner, monk
     assert await runner.wait_for(Progress) == report
 
 
+@pytest.mark.suite("full")
+async def test_a_call_that_a_timeout_aborts_is_not_finished(runner):
+    await runner.start(turn_timeout_s=3)
+    question = await runner.run("ask execute deploy\nsh head -n 1\ntool execute deploy\npause")
+    result = await runner.answer(question, "yes")  # `head` waits for the runner's cancel
+    assert result.outcome == "timeout"
+    assert result.work.decode() == f"{UNKNOWN}: `deploy`. There may be more."
+
+
 def test_a_list_that_nobody_collects_expires(tmp_path):
     WorkStore(tmp_path).write("turn", b"list")
     assert WorkStore(tmp_path).read("turn") == b"list"
