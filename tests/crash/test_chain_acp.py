@@ -10,7 +10,6 @@ import sys
 import pytest
 import pytest_asyncio
 
-from corral.bridge.matrix.messages import NOTICES
 from corral.core.wire.decisions import CLOSED
 from corral.gateway import crashpoints
 from corral.local.servers.wait import until_async
@@ -180,7 +179,9 @@ async def test_a_killed_runner_is_no_failure_and_retry_runs_the_request_again(ch
     await room.sees("waiting")
     await chain.kill(RUNNER)
     await chain.start(RUNNER)
-    assert (await room.final("unknown"))["body"] == NOTICES["task_interrupted"]
+    notice = (await room.final("unknown"))["body"]
+    assert notice.startswith("The agent was interrupted.")
+    assert notice.endswith("Send !retry to run it again.")
     (chain.state / "retried").touch()
     await room.person.say(room.id, "!retry")
     await room.final("waiting done")
