@@ -216,3 +216,25 @@ async def test_a_refused_login_has_the_reason_of_the_server(world):
     assert "password is wrong" not in shown
     world.mas.is_limiting = True
     assert 'a pause: "Slow down"' in await world.run("up", *world.flags, status=78)
+
+
+async def test_ctrl_c_at_the_question_of_an_installation_means_no(world):
+    bot = await world.sign_up(BOT)
+    original = await bot("masterKey", BOT)
+    world.stub_systemd()
+    async with world.shell.terminal("service", "install", *world.flags) as terminal:
+        await terminal.shows("[y/N]")
+        terminal.process.send_signal(signal.SIGINT)
+        await terminal.shows(f"--replace-cross-signing {BOT}")
+    await wait.until_async(lambda: bot("joinedRooms"), WAIT_S, "the direct chat")
+    assert await bot("masterKey", BOT) == original
+
+
+async def test_a_token_that_cannot_replace_the_keys_is_told_to_use_the_password(world):
+    await world.sign_up(BOT)
+    async with Person(world.url, "bot") as login:
+        await login.login(PASSWORD)
+    (world.shell.folder / "token").write_text(login.token)
+    flags = (*world.flags[:-2], "--token-file", "token", "--replace-cross-signing")
+    async with world.shell.terminal("up", *flags) as terminal:
+        assert "up: ready" not in await terminal.shows("account_password_file in place of")
