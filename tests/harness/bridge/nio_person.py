@@ -49,7 +49,7 @@ class NioPerson:
         if self.client.should_query_keys:
             ok(await self.client.keys_query())
 
-    async def until(self, condition, what):
+    async def until(self, condition, what, timeout_s=TIMEOUT_S):
         """Sync until `condition()` is true, and return its value."""
 
         async def check():
@@ -57,7 +57,7 @@ class NioPerson:
                 await self.sync()
             return condition()
 
-        return await wait.until_async(check, TIMEOUT_S, what)
+        return await wait.until_async(check, timeout_s, what)
 
     async def room(self, *ghosts, **options):
         """Create a room and wait for the invited ghosts to join."""
