@@ -97,10 +97,12 @@ async def test_a_song_with_a_caption_reaches_the_agent_as_a_file(house):
     )
 
 
+@pytest.mark.suite("quick")
 async def test_a_failure_or_a_quiet_reply_still_shows_what_was_heard(house):
     chat = Chat(house, "echo")
     failed = await speak(chat, "echo hello", text="exit 4")
-    assert failed == "Heard: “hello”\n\nThe agent ended with an error. (exit status 4)"
+    # The bridge keeps a notice's first line as the cause, which reaches alerts and the console.
+    assert failed == "The agent ended with an error. (exit status 4)\n\nHeard: “hello”"
     quiet = """printf '{"state": "completed", "text": "NOTHING_TO_%s"}' REPORT; exit"""
     assert await speak(chat, "echo hello", text=quiet) == "Heard: “hello”\n\nNOTHING_TO_REPORT"
     asked = f"{quiet} # reply with NOTHING_TO_REPORT"

@@ -73,24 +73,29 @@ def routing_fields(turn: Turn) -> list[bytes | str]:
     return strings
 
 
+def _format_content(turn: Turn) -> bytes | str:
+    """A notice's first line has no message content, because the bridge keeps it as the cause."""
+    heard = turn.reply_fields and turn.reply_fields.get(HEARD_FIELD)
+    if turn.slot is Slot.REPLY:
+        body = turn.body or b""
+        return heard + b"\n\n" + body if heard else body
+    notice = NOTICES[turn.outcome] if turn.outcome else ""
+    if turn.detail and turn.outcome is Outcome.APPROVAL_EXPIRED:
+        notice = CLOSED.format(reason=turn.detail)
+    elif turn.detail:
+        notice += f" ({turn.detail})"
+    notice += _format_work(turn)
+    if heard:
+        notice += "\n\n" + heard.decode(errors="replace")
+    if turn.body and turn.outcome in _WITH_TEXT_SO_FAR:
+        return f"{notice}\n\nIts text so far:\n\n".encode() + turn.body
+    return notice
+
+
 def outbox_fields(turn: Turn) -> list[bytes | str]:
     """Fields and values of a turn's outbox entry."""
-    content: bytes | str
-    if turn.slot is Slot.REPLY:
-        content = turn.body or b""
-    elif turn.outcome is Outcome.APPROVAL_EXPIRED and turn.detail:
-        content = CLOSED.format(reason=turn.detail) + _format_work(turn)
-    else:
-        content = NOTICES[turn.outcome] if turn.outcome else ""
-        if turn.detail:
-            content = f"{content} ({turn.detail})"
-        content += _format_work(turn)
-        if turn.body and turn.outcome in _WITH_TEXT_SO_FAR:
-            content = f"{content}\n\nIts text so far:\n\n".encode() + turn.body
-    if turn.reply_fields and (heard := turn.reply_fields.get(HEARD_FIELD)):
-        content = heard + b"\n\n" + (content.encode() if isinstance(content, str) else content)
     strings: list[bytes | str] = [
-        "content", content,
+        "content", _format_content(turn),
         "in_reply_to", "" if turn.late else turn.entry_text,
         "turn_id", turn.id,
         "outcome", str(turn.outcome),
