@@ -2,6 +2,7 @@
 
 import pytest
 
+from corral.core.wire.decisions import CLOSED
 from corral.cowboy.domain import NOTICES, Outcome, Slot, State
 from corral.cowboy.engine.machine import REFUSAL_RETRY_MS, TRANSIENT_REFUSALS
 from corral.cowboy.runner.protocol import RunOutcome, RunPhase, RunResult
@@ -79,6 +80,8 @@ def test_every_outcome_of_a_run(outcome: RunOutcome) -> None:
     assert turn.slot is (Slot.REPLY if replies else Slot.NOTICE)
     world.finish()
     words = "words" if replies else f"{NOTICES[Outcome(outcome.value)]} (exit status 3)"
+    if outcome == "approval_expired":
+        words = CLOSED.format(reason="exit status 3")
     if outcome in {"agent_error", "exit_nonzero", "limit_exceeded", "timeout"}:
         words += "\n\nIts text so far:\n\nwords"
     assert world.answers(entry) == [(outcome.value, words)]

@@ -150,10 +150,12 @@ def test_a_retry_warns_of_work_that_may_be_done(tmp_path, prompt, notes):
 
 
 def test_the_guide_lists_exactly_the_words_that_approve_and_deny():
-    guide = (ROOT / "docs/how-to/connect-agent.md").read_text()
-    for meaning, words in (("Approves", decisions.YES), ("Denies", decisions.NO)):
-        (row,) = re.findall(rf"^\| {meaning}[^|]*\|(.*)", guide, re.MULTILINE)
-        assert set(re.findall("`(.+?)`", row)) == words
+    guide = (ROOT / "docs/how-to/talk-to-an-agent.md").read_text()
+    denials = decisions.NO - {"stop"}  # in a chat, it is a command
+    listed = {"Approves": decisions.YES, "May follow": decisions.ASSENTS, "Denies": denials}
+    for meaning, words in listed.items():
+        rows = re.findall(rf"^\| {meaning}[^|]*\|(.*)", guide, re.MULTILINE)
+        assert set(re.findall("`(.+?)`", "".join(rows))) == words
     assert all(f"`{word}`" in guide for word in decisions.COURTESIES)
 
 
