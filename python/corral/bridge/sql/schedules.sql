@@ -134,6 +134,7 @@ SELECT ghost, room_id, CASE WHEN source = 'config' THEN address ELSE owner END A
        array_agg(schedule_id) AS schedule_ids
   FROM bridge_schedules
  WHERE ghost = ANY ($1::text[]) AND (source <> 'config' OR address LIKE '@%')
+   AND retry_job IS NULL  -- it repeats a message of the old room
    AND (state <> 'ended' OR reason = 'finished'
         AND (open_job_id IS NOT NULL OR last_reason = 'owner_without_access'))
  GROUP BY 1, 2, 3;
