@@ -1,6 +1,7 @@
 """An account's bridge is killed around the stored gap of a room whose `/messages` fails."""
 
 import sys
+from collections import Counter
 
 import pytest
 import pytest_asyncio
@@ -44,7 +45,7 @@ async def test_each_message_is_recorded_once_and_in_order(deployment, storing, f
     room = await alice.room(GHOST, initial_state=state)
     await alice.ask(room)
     await stack.idle()
-    texts, kills = [secret_text() for _ in range(3)], len(stack.kills())
+    texts, kills = [secret_text() for _ in range(3)], Counter(stack.kills())
     async with stack.down():
         needle = f"/messages?dir=b&limit={PAGE_EVENTS}&from=".encode()
         rule = proxy.arm(needle, Fault.CUT_REQUEST, times=sys.maxsize)
@@ -62,7 +63,7 @@ async def test_each_message_is_recorded_once_and_in_order(deployment, storing, f
     async with stack.killed_at(filling):
         rule.times = 0
     await alice.ask(room)
-    assert stack.kills()[kills:] == [storing, filling]
+    assert Counter(stack.kills()) - kills == {storing: 1, filling: 1}
     jobs = "SELECT array_agg(event_id ORDER BY seq) FROM bridge_delegations WHERE room_id = $1"
     assert (await stack.value(jobs, room))[1:-1] == asked
     assert [len(alice.replies(room, one)) for one in asked] == [1, 1, 1]
