@@ -43,6 +43,9 @@ PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial ou
 SCHEDULE_DUE = register("schedules.run.due", "an instant is due; nothing is written")
 SCHEDULE_WRITTEN = register("schedules.run.written", "a run or skip is written, but not committed")
 SCHEDULE_COMMITTED = register("schedules.run.committed", "a run or skip is committed")
+CLAIM_COMMITTED = register("account.claim.committed", "a claim is committed, but not published")
+CLAIM_PUBLISHED = register("account.claim.published", "the account records the claim; not yet used")
+CLAIM_REFUSED = register("account.claim.refused", "a refusal is committed; the login still exists")
 TOKEN_ISSUED = register("account.token.issued", "the homeserver has issued a token; not recorded")
 BATCH_ADMITTED = register(
     "account.batch.admitted", "a sync's events are committed, its position not"

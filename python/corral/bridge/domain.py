@@ -169,6 +169,7 @@ class Reason(StrEnum):
     ROOM_NOT_ALLOWED = "room_not_allowed"
     NOT_A_MEMBER = "not_a_member"
     MESSAGE_TOO_OLD = "message_too_old"
+    MAY_HAVE_RUN = "may_have_run"
     ATTACHMENT_TOO_LARGE = "attachment_too_large"
     ATTACHMENT_TYPE_REFUSED = "attachment_type_refused"
     ATTACHMENT_UNAVAILABLE = "attachment_unavailable"
@@ -218,6 +219,12 @@ TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.D
 RETRYABLE: Final = (
     Reason.TASK_INTERRUPTED, Reason.TASK_LOST, Reason.TASK_TIMEOUT, Reason.TASK_UNREACHABLE,
     Reason.CALL_UNCERTAIN, Reason.NOT_APPROVED,
+)  # fmt: skip
+# Their notices deny a run or an approval, or ask for a repeat. A restored job has no proof.
+NOT_RUN: Final = (
+    Reason.AGENT_REFUSED, Reason.AGENT_UNREACHABLE, Reason.GHOST_MUTED, Reason.MESSAGE_TOO_OLD,
+    Reason.OWNER_WITHOUT_ACCESS, Reason.ATTACHMENT_UNAVAILABLE, Reason.ASKER_GONE,
+    Reason.INPUT_TIMEOUT,
 )  # fmt: skip
 RATE_LIMITS: Final = (Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED)
 BUDGET_REASON_OF: Final[Mapping[Scope, Reason]] = {

@@ -51,6 +51,8 @@ def _describe_question(row: Row) -> str:
 
 
 def _describe_call(row: Row) -> list[str]:
+    if row["reason"] == Reason.MAY_HAVE_RUN:
+        return ["The agent may have been called after the backup that this ledger came from."]
     if row["attempts"] == 0 and not row["task_id"]:
         return ["The agent was not called."]
     if 0 < row["attempts"] == row["never_left"]:

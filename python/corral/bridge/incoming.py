@@ -12,6 +12,9 @@ from corral.bridge import ids
 # Keys that the event queue adds to an event. Their values are reasons, and they only restrict it.
 UNTRUSTED: Final = "corral.untrusted"  # it must not answer a question
 REFUSED: Final = "corral.refused"  # it must not reach an agent
+# After a restore, the agents whose reply is in the room: to it as a request, and as a command.
+ANSWERED_BY: Final = "corral.answered_by"
+COMMAND_ANSWERED_BY: Final = "corral.command_answered_by"
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,17 @@ from typing import TYPE_CHECKING, ClassVar
 import click
 
 from corral import __version__
-from corral.bridge.cli import budgets, card, encryption, faults, jobs, schedules, users, webhooks
+from corral.bridge.cli import (
+    accounts,
+    budgets,
+    card,
+    encryption,
+    faults,
+    jobs,
+    schedules,
+    users,
+    webhooks,
+)
 from corral.core.cli import (
     Output,
     ProgramGroup,
@@ -159,6 +169,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
 
 for _command in (
     *jobs.COMMANDS,
+    accounts.take_over,
     card.card,
     encryption.reset_encryption,
     encryption.trust_identity,

@@ -17,6 +17,7 @@ from corral.bridge.a2a.chunks import Joining as TextJoining
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import OAuthClient
 from corral.bridge.a2a.target import Target as AgentTarget
+from corral.bridge.account.ownership import Ownership
 from corral.bridge.account.service import AccountIntake, locate_homeserver, record_accounts
 from corral.bridge.account.session import Account, open_accounts
 from corral.bridge.alerts.operator_room import OperatorRoom
@@ -35,7 +36,7 @@ from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.intake.room_notices import RoomNotices
 from corral.bridge.intake.timed_retries import admit_retry
-from corral.bridge.ledger import conversations, declared
+from corral.bridge.ledger import conversations, declared, restores
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import (
     Ledger,
@@ -338,6 +339,8 @@ class Bridge:
     async def _matrix_client(self, ledger: Ledger) -> AsyncIterator[MatrixRooms]:
         settings = self.settings = await record_accounts(self.settings, ledger)
         async with open_accounts(settings, ledger, may_log_in=True) as accounts:
+            for account in accounts.values():
+                account.guard = Ownership(account, ledger)
             self._sessions, options = accounts, rooms_options(settings, accounts)
             if not settings.encryption:
                 async with MatrixRooms(options) as rooms:
@@ -543,6 +546,7 @@ class Bridge:
                 async with connection(self.target) as database:
                     await migrate(database)
                     with faults_named():
+                        await database.execute(restores.SQL["detect"])
                         self._open_by_default = await database.fetchval(
                             conversations.SQL["open_by_default"]
                         )

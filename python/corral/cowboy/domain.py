@@ -155,6 +155,15 @@ NOTICES: Mapping[Outcome, str] = {
     Outcome.AUDIO_NOT_UNDERSTOOD: "The audio was not understood, so the agent did not get it. Type "
     "your message, or add a caption to pass the file on.",
 }
+# These say that nothing ran, which holds only for the turn's last attempt.
+NOT_RUN_OUTCOMES = (Outcome.START_FAILED, Outcome.PAYLOAD_LOST, Outcome.AUDIO_NOT_UNDERSTOOD)
+RAN_EARLIER = "An earlier attempt was interrupted, and may have done part of the work."
+
+
+def has_earlier_run(starts: int, started_at_ms: int | None) -> bool:
+    """Whether a turn was started before its current attempt."""
+    return starts > (0 if started_at_ms is None else 1)
+
 
 # ---------------------------------------------------------------- entries
 

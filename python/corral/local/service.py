@@ -15,7 +15,15 @@ from typing import Any, Final
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.http import proxies
 from corral.cowboy import planned_restart
-from corral.local import account_up, cross_signing, hints, nix_store, unit_file, up_options
+from corral.local import (
+    account_up,
+    cross_signing,
+    hints,
+    nix_store,
+    take_over,
+    unit_file,
+    up_options,
+)
 from corral.local.config.file import Configuration
 from corral.local.lookup import Purpose, find_deployment
 from corral.local.servers.redis import write_private
@@ -64,6 +72,8 @@ def install(argv: Sequence[str]) -> int:
         _print_replacements(configuration, variables)
         account_up.store_passwords(passwords)
         account_up.plan_signing(given, may_ask=True)
+        if given.take_over:
+            take_over.store_request(given.dir, configuration.description.accounts.values())
         configuration.store(save=given.save or configuration.stored != configuration.tables)
         write_private(given.dir / VARIABLES_FILE, unit_file.format_variables(variables))
     unit.parent.mkdir(parents=True, exist_ok=True)

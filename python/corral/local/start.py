@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from corral.local import account_up, cross_signing, hints
+from corral.local import account_up, cross_signing, hints, take_over
 from corral.local.servers import ports
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import agent_host, trial_room
@@ -125,6 +125,8 @@ async def _start_bridge(stack: BridgeStack, mode: Mode) -> bool:
         if name == BRIDGE:
             await cross_signing.apply_plan(stack.base)
         await stack.start(name)
+        if name == POSTGRES:
+            await take_over.apply_request(stack.base, stack.postgres.dsn("bridge"))
     if stack.options.has_synapse:
         return await trial_room.set_up(stack)
     await account_up.check_logins(stack, status, is_service=mode.is_service)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local import account_up, start, up_options
+from corral.local import account_up, start, take_over, up_options
 from corral.local.config import file, last_start
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, bridge, own_agent
@@ -96,6 +96,8 @@ def _build_parts(given: argparse.Namespace, passwords: Mapping[Path, str]) -> st
     account_up.store_passwords(passwords)
     if given.consents or not given.service:  # a service follows the plan of its installation
         account_up.plan_signing(given, may_ask=not given.service)
+    if given.take_over:
+        take_over.store_request(given.dir, described.accounts.values())
     if described.bridge is None:
         return _build_agents(_settings(given))
     if given.service and not described.accounts:

@@ -64,6 +64,7 @@ def parse(
     given.configuration = configure(given, command, file)
     named = A2A_NAME if given.a2a else AGENT_NAME if flags.names_program(given, command) else ""
     given.consents = accounts.list_consents(given, given.configuration.description.accounts, named)
+    _check_take_over(parser, given)
     agents = given.configuration.description.agents
     if agents and given.agent != AGENT_NAME:
         parser.error(f"your own agent runs as {next(iter(agents))}; leave out --agent")
@@ -96,6 +97,13 @@ def _check_bridge_flags(parser: argparse.ArgumentParser, given: argparse.Namespa
         parser.error("--webhook and --bridge-setting need --bridge, and the form NAME=VALUE")
     if given.schedule and not given.bridge:
         parser.error("--schedule needs --bridge")
+
+
+def _check_take_over(parser: argparse.ArgumentParser, given: argparse.Namespace) -> None:
+    if given.take_over and not given.configuration.description.accounts:
+        parser.error("--take-over needs --account")
+    if given.take_over and given.service:
+        parser.error("--take-over with --service would repeat at each restart; use it once without")
 
 
 def _parse_schedule(text: str) -> tuple[str, dict[str, str]]:

@@ -127,6 +127,29 @@ async def test_one_command_gives_an_encrypted_chat_that_survives_a_restore(
 
 
 @pytest.mark.timeout(600)
+async def test_a_second_directory_needs_the_flag_that_takes_over(shell, server, bot, alice):
+    flags = (*WHO, "--password-file", "password", "--homeserver", server.url)
+    old, new = (("--dir", str(shell.folder / name)) for name in ("old", "new"))
+    backup = str(shell.folder / "backup")
+    with shell.up(*old, *flags):
+        room = await accept_chat(alice)
+        assert "--take-over" in shell.run("up", *new, *flags, status=78).stderr
+        assert len((await bot.call("GET", "/devices"))["devices"]) == 2
+        with shell.up(*new, *flags, "--take-over"):
+            assert "was taken over" in shell.run("status", *old, status=1).stdout
+            shell.run("backup", *new, backup)
+            await alice.sync(0)
+            await ask(alice, room, "pay the invoice", "pay the invoice")
+    assert "take_over" not in (shell.folder / "new/corral.toml").read_text()
+    assert "was taken over" in shell.run("up", *old, status=78).stderr
+    shell.run("restore", *old, "--replace", backup)
+    with shell.up(*old):
+        await alice.sync(0)
+        await ask(alice, room, "still there", "still there")
+    assert not [one for one in alice.messages(room, BOT) if " run" in one["content"]["body"]]
+
+
+@pytest.mark.timeout(600)
 async def test_a_typed_password_is_kept_only_if_it_works(shell, server, bot, alice):
     flags, base = (*WHO, "--homeserver", server.url), shell.deployment(*WHO)
     key = "A" * 43
@@ -231,6 +254,8 @@ async def test_another_account_reports_a_missing_token_file(shell, a2a_url, serv
         (("--account", BOT, "--allow", "@*:corral.test"), 64, "a whole user id"),
         (("--allow", ALICE), 64, "needs --account"),
         ((*WHO, "--replace-cross-signing", ALICE), 64, "no agent has the account"),
+        (("--take-over",), 64, "needs --account"),
+        ((*WHO, "--take-over", "--service"), 64, "at each restart"),
         (WHO, 64, "no terminal"),
         ((*WHO, "--password-file", "missing"), 78, "missing: cannot be read"),
         ((*WHO, "--password-file", "/dev/stdin"), 78, "not a regular file"),

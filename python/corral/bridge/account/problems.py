@@ -12,6 +12,14 @@ class Advice(NamedTuple):
     hint: str
 
 
+IN_USE: Final = "account_in_use"
+TAKEN_OVER: Final = "account_taken_over"
+RESTORED_ELSEWHERE: Final = "account_restored_elsewhere"
+NOT_OURS: Final = (IN_USE, TAKEN_OVER, RESTORED_ELSEWHERE)
+_HOW_TO_TAKE_OVER: Final = (
+    "to use it here and stop the other one, add --take-over once to `corral up` or `corral service "
+    "install`, or run `a2a-bridge take-over`; to keep both, give this agent another account"
+)
 _HOW_TO_RENEW: Final = "put a new access token into the token file, or use a password"
 ADVICE: Final = {
     "password_wrong": Advice(
@@ -47,6 +55,17 @@ ADVICE: Final = {
     "device_in_use": Advice(
         "has an access token whose device already has the encryption keys of another client",
         "use a token that no Matrix app has used, or a password",
+    ),
+    IN_USE: Advice(
+        "belongs to another deployment, in another directory or on another machine",
+        _HOW_TO_TAKE_OVER,
+    ),
+    TAKEN_OVER: Advice(
+        "was taken over by another deployment, so this one has stopped using it", _HOW_TO_TAKE_OVER
+    ),
+    RESTORED_ELSEWHERE: Advice(
+        "was taken over by a restored copy of this deployment, so this one has stopped using it",
+        _HOW_TO_TAKE_OVER,
     ),
     "account_deactivated": Advice("is deactivated", "create another account for the agent"),
     "account_locked": Advice(

@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from corral.bridge import periodic
 from corral.bridge.account.chats import DirectChats
 from corral.bridge.account.discovery import discover_homeserver
+from corral.bridge.account.earlier_replies import mark_answered
 from corral.bridge.account.session import SQL, Account, add_account
 from corral.bridge.account.sync import AccountSync, KeyReceiver
 from corral.bridge.account.timeline import Event
@@ -75,9 +77,14 @@ class AccountIntake:
         settings, ledger = self.settings, self.ledger
         for agent, account in self.accounts.items():
             url, device = settings.homeserver_url, self.devices.get(agent)
-            sync = AccountSync(agent, account, url, ledger, self.admit, self.invited, device)
+            admit = partial(self._admit_events, account)
+            sync = AccountSync(agent, account, url, ledger, admit, self.invited, device)
             chats = DirectChats(account, ledger, settings.list_people(agent), settings.encryption)
             self._work.append((sync, chats))
+
+    async def _admit_events(self, reader: Account, events: Sequence[Event]) -> None:
+        await mark_answered(events, reader, self.accounts)
+        await self.admit(events)
 
     async def run(self, active: asyncio.Event) -> None:
         async with asyncio.TaskGroup() as group:

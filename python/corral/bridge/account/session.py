@@ -11,17 +11,23 @@ import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import aiohttp
 from mautrix.api import Method
 from mautrix.errors import MatrixConnectionError
 
 from corral.bridge import crashpoints
-from corral.bridge.account.problems import ADVICE, BY_ERRCODE, explain_problem
+from corral.bridge.account.problems import ADVICE, BY_ERRCODE, NOT_OURS, explain_problem
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError, error_code
+from corral.bridge.matrix.api import (
+    REQUEST_ERRORS,
+    Api,
+    BadResponseError,
+    HomeserverError,
+    error_code,
+)
 from corral.bridge.matrix.devices import DEVICE_NAME, generate_device_id
 from corral.bridge.matrix.fields import as_text
 from corral.bridge.matrix.pacing import Pacing
@@ -62,6 +68,14 @@ class AccountError(HomeserverError):
         super().__init__(401, code, 0, "")
 
 
+class Guard(Protocol):
+    """Raises `AccountError` if this deployment may not use the account."""
+
+    async def confirm(self) -> None: ...
+
+    async def check_sync(self, response: dict[str, Any]) -> None: ...
+
+
 class Account:
     """`api` sends requests as the account. `logins` changes whenever its device may have."""
 
@@ -82,7 +96,9 @@ class Account:
         self.may_invite = asyncio.Event()  # clear while its cross-signing keys may be replaced
         self.may_invite.set()
         self.pacing = Pacing(agent.account_rate_per_min)
-        self.api = Api(homeserver_url, "", http, authorize=self._authorize)
+        self.guard: Guard | None = None  # commands have none: they claim no account
+        self.api = Api(homeserver_url, "", http, authorize=self._authorize_guarded)
+        self.unguarded_api = Api(homeserver_url, "", http, authorize=self._authorize)
         self._url, self._ledger, self._http = homeserver_url, ledger, http
         self._may_log_in = may_log_in
         self._token = ""
@@ -122,6 +138,15 @@ class Account:
                     SQL["save_problem_with_reason"], self.user_id, problem, reason
                 )
 
+    async def check_ownership(self) -> str | None:
+        """Return a code unless the account is known to belong to this deployment."""
+        try:
+            if self.guard:
+                await self.guard.confirm()
+        except REQUEST_ERRORS as error:
+            return error_code(error)
+        return None
+
     async def build_password_auth(self) -> dict[str, Any]:
         """Return the fields with which a login or a sensitive request proves the password."""
         return {
@@ -140,15 +165,25 @@ class Account:
 
     async def replace_device(self) -> None:
         """Log out. The next request logs in to a new device. This needs a password."""
+        old = await self.forget_session()
+        with contextlib.suppress(HomeserverError):
+            await self._post(old, "logout", {})
+
+    async def forget_session(self) -> str:
+        """Drop the login's device and tokens from the ledger. Return the access token."""
         async with self._renewing:
             old, self._token = self._token, ""
             await self._ledger.execute(
                 SQL["save_session"], self.user_id, generate_device_id(), None, None, 0
             )
-        with contextlib.suppress(HomeserverError):
-            await self._post(old, "logout", {})
+        return old
 
     # ------------------------------------------------------------ requests
+
+    async def _authorize_guarded(self, send: Callable[[str], Awaitable[T]], path: str) -> T:
+        if self.guard:
+            await self.guard.confirm()
+        return await self._authorize(send, path)
 
     async def _authorize(self, send: Callable[[str], Awaitable[T]], path: str) -> T:
         sends_event = _SENDS_EVENT.search(path) is not None
@@ -169,7 +204,7 @@ class Account:
         if sends_event:
             self.pacing.record_sent()
         # A blocked account may still read, so only a new event shows that the block is gone.
-        if sends_event or self.problem not in (*BY_ERRCODE.values(), "device_in_use"):
+        if sends_event or self.problem not in (*BY_ERRCODE.values(), *NOT_OURS, "device_in_use"):
             await self.report(None)
         return response
 

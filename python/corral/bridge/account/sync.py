@@ -18,6 +18,7 @@ from mautrix.api import Method
 
 from corral.bridge import crashpoints
 from corral.bridge.account import session
+from corral.bridge.account.claims import BATCHES_TYPE
 from corral.bridge.account.gaps import Gaps, read_delay_s
 from corral.bridge.account.problems import SHARED
 from corral.bridge.account.session import SQL, Account, AccountError
@@ -27,6 +28,7 @@ from corral.bridge.domain import Reason
 from corral.bridge.errors import BridgeError
 from corral.bridge.incoming import REFUSED
 from corral.bridge.intake.events import Invite
+from corral.bridge.ledger import restores
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.api import (
     REQUEST_ERRORS,
@@ -45,7 +47,6 @@ from corral.core.errors import CorralError
 
 AT_ONCE_MAX: Final = 100  # events per admission
 RETRY_MAX_S: Final = 5.0
-BATCHES_TYPE: Final = "corral.sync.batches"
 _MEMBER: Final = "m.room.member"
 _MESSAGES: Final = ("m.room.message", "m.room.encrypted")
 
@@ -127,6 +128,8 @@ class AccountSync:
                 account.problem = account.problem or row["problem"]  # a worker's, to clear it
                 asked_s = time.monotonic()
                 since, response = await self._fetch_sync(row["position"], wait_s)
+                if account.guard:
+                    await account.guard.check_sync(response)
                 if account.logins != logins or not active.is_set():
                     return
                 await self._store_batch(row, since, response, asked_s)
@@ -143,6 +146,7 @@ class AccountSync:
         announced = await read_optional(account.request(Method.GET, self._batches_path)) or {}
         known = as_int(announced.get("batches")) or 0
         if await self.ledger.fetchval(SQL["mark_restored"], account.user_id, known):
+            await self.ledger.execute(restores.SQL["record"])
             _log.warning(
                 "the ledger was restored; earlier messages will not run", user_id=account.user_id
             )
@@ -223,7 +227,7 @@ class AccountSync:
                 if (age_ms := as_int(as_dict(event, "unsigned").get("age"))) is not None:
                     event["unsigned"]["age"] = age_ms + waited_ms
                 if span.is_restored:
-                    event[REFUSED] = Reason.MESSAGE_TOO_OLD
+                    event[REFUSED] = Reason.MAY_HAVE_RUN
             await self.admit(part)
 
 

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from mautrix.api import Method
 
+from corral.bridge.account.claims import RECORD_TYPE
 from corral.bridge.account.session import Account
 from corral.bridge.matrix.api import REQUEST_ERRORS, BadResponseError, HomeserverError
 from corral.bridge.matrix.fields import as_dict, as_id, as_list, as_text
@@ -20,6 +21,7 @@ SYNC_EVENTS: Final = 20  # per room; more could make the response too large to r
 OVERLAP_S: Final = 600.0  # read again if the homeserver has forgotten the position
 IDLE_PAGES_MAX: Final = 1_000  # without a new event; a homeserver may invent tokens for ever
 _NOTHING: Final = {"not_types": ["*"]}
+_RECORD: Final = {"types": [RECORD_TYPE]}
 _MEMBER: Final = ("join", "invite")
 
 Event = dict[str, Any]
@@ -30,7 +32,7 @@ def build_filter(*, with_events: bool) -> str:
     room = dict.fromkeys(("state", "ephemeral", "account_data"), _NOTHING)
     timeline = {"limit": SYNC_EVENTS} if with_events else _NOTHING
     return json.dumps(
-        {"room": {**room, "timeline": timeline}, "presence": _NOTHING, "account_data": _NOTHING}
+        {"room": {**room, "timeline": timeline}, "presence": _NOTHING, "account_data": _RECORD}
     )
 
 

@@ -12,6 +12,8 @@ from typing import Any, Final
 from corral.bridge import keywords
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
+    ANSWERED_BY,
+    COMMAND_ANSWERED_BY,
     REFUSED,
     Cancel,
     Classified,
@@ -124,6 +126,8 @@ async def _refuse_unreadable(
     batch: Batch, event: dict[str, Any], position: int
 ) -> list[Classified]:
     """A withheld key hides all of a sender's chatter, so it needs a sign that we are meant."""
+    if event.get(ANSWERED_BY) or event.get(COMMAND_ANSWERED_BY):
+        return []
     relation = as_dict(event, "content", "m.relates_to")
     blank = event | {"content": {"body": "", "m.relates_to": relation}}
     message = events.parse_message(blank, position)

@@ -11,11 +11,13 @@
 """
 
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from corral.bridge import commands
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
+    ANSWERED_BY,
+    COMMAND_ANSWERED_BY,
     Cancel,
     Classified,
     Ignored,
@@ -29,6 +31,8 @@ from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.intents import Answer, Command, Request, Stop
 from corral.bridge.intake.recipients import Recipient, Via
 from corral.bridge.schedules.commands import is_creation
+
+_OUTDATED: Final = (Reason.MESSAGE_TOO_OLD, Reason.MAY_HAVE_RUN)
 
 
 async def resolve_message(batch: Batch, facts: Facts) -> list[Classified]:
@@ -45,7 +49,9 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
         message = facts.message.to(recipient.ghost, "")
         return [RoomNotice.in_reply(NoticeKind.AGENT_REMOVED, message)]
     intent = intents.interpret_message(facts, recipient)
-    if isinstance(intent, Stop) and refusal is not Reason.MESSAGE_TOO_OLD:
+    if refusal is Reason.MAY_HAVE_RUN and _was_answered(facts, recipient.ghost, intent):
+        return []
+    if isinstance(intent, Stop) and refusal not in _OUTDATED:
         return [_make_cancel(facts, recipient, intent)]  # stopping one's own work needs no access
     if refusal or isinstance(intent, Stop):
         return [_refuse(batch, facts.message.to(recipient.ghost, facts.text), refusal)]
@@ -61,10 +67,17 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     return [request]
 
 
+def _was_answered(facts: Facts, ghost: str, intent: object) -> bool:
+    """`!new` with a request gets two replies, and only the request's counts."""
+    if ghost in facts.event.get(ANSWERED_BY, ()):
+        return True
+    return not isinstance(intent, Request) and ghost in facts.event.get(COMMAND_ANSWERED_BY, ())
+
+
 def _refuse(batch: Batch, request: Mention, reason: Reason | None) -> Classified:
     """The policy limits the notices that a refused sender gets."""
     request.may_answer = False
-    if reason is Reason.MESSAGE_TOO_OLD:
+    if reason in _OUTDATED:
         return Refusal(request, reason)
     verdict = batch.policy.judge_mention(request, batch.now_s)
     return Refusal(request, reason) if reason and verdict is request else verdict

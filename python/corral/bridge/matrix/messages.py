@@ -97,6 +97,10 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.MESSAGE_TOO_OLD: (
         "This message is too old and was not run. Send it again if you still want it."
     ),
+    Reason.MAY_HAVE_RUN: (
+        "This request may have run: I was restored from a backup, or moved, and have no record of "
+        "its outcome. Check what was done before you repeat it."
+    ),
     Reason.ATTACHMENT_TOO_LARGE: "The file is too large for this bridge. Send a smaller one.",
     Reason.ATTACHMENT_TYPE_REFUSED: (
         "This type of file is not accepted here. Send it in another format."
@@ -266,7 +270,10 @@ def room_notice(text: str, place: Place | None, *, our_id: str) -> Content:
 
 def summarise_refusals(counts: Mapping[str, int], place: Place, *, our_id: str) -> Content:
     """One notice for several refused messages. `counts` has their number by reason."""
-    lines = [f"{sum(counts.values()):,} messages in this room were not run.", ""]
+    outcome = "were not run"
+    if Reason.MAY_HAVE_RUN in counts:
+        outcome = "may have run" if len(counts) == 1 else "have no answer"
+    lines = [f"{sum(counts.values()):,} messages in this room {outcome}.", ""]
     for reason, count in counts.items():
         lines.append(f"- {count:,} \N{MULTIPLICATION SIGN} {_TEXTS[Reason(reason)]}")
     return room_notice("\n".join([*lines, "", place.note]).strip(), place, our_id=our_id)

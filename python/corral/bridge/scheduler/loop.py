@@ -16,7 +16,7 @@ from typing import Any, Final
 from corral.bridge import crashpoints, periodic, projects
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin, Reason
-from corral.bridge.ledger import unprompted
+from corral.bridge.ledger import restores, unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
 from corral.bridge.schedules import store, texts
@@ -218,7 +218,8 @@ async def _write_reports(connection: Connection, step: Step) -> bool:
         await connection.execute(SQL["add_skip"], schedule.schedule_id, *span, skip.reason)
         is_missed = skip.reason is SkipReason.MISSED
         subject = f"missed {skip.first_at}" if is_missed else f"skipped {skip.first_at.date()}"
-        notices.append((subject, texts.format_missed(schedule, skip)))
+        is_restored = await restores.precedes_restore(skip.first_at, connection)
+        notices.append((subject, texts.format_missed(schedule, skip, is_restored=is_restored)))
     if _pauses(step):
         cause = step.before.open_job_id or step.before.generation
         notices.append((f"paused {cause}", texts.format_paused(schedule)))

@@ -70,11 +70,13 @@ def format_list(schedules: Sequence[Schedule], reader: str) -> str:
     return "\n".join(lines) if schedules else "This room has no schedules. Try `!schedule`."
 
 
-def format_missed(schedule: Schedule, skip: Skip) -> str:
+def format_missed(schedule: Schedule, skip: Skip, *, is_restored: bool = False) -> str:
     first, last = map(schedule.recurrence.format_instant, (skip.first_at, skip.last_at))
     runs = f"its run at {first}" if first == last else f"{skip.instants} runs ({first} to {last})"
     why = f"missed {runs}: the bridge was down or busy."
-    if skip.reason is SkipReason.OVERLAP:
+    if is_restored:
+        why = f"has no record of {runs}, which may have run: the bridge was restored from a backup."
+    elif skip.reason is SkipReason.OVERLAP:
         why = f"skipped {runs}: the previous one had not ended. This is reported once a day."
     return f"Schedule `{schedule.schedule_id}` {why} It was for: {format_excerpt(schedule)}"
 

@@ -13,7 +13,8 @@ WITH requests AS (
            CASE
                WHEN terminal_at IS NOT NULL THEN CASE
                    WHEN reason IN ('answered', 'nothing_to_report') THEN 'answered'
-                   WHEN state = 'ambiguous' OR reason = 'task_unreachable' THEN 'unknown'
+                   WHEN state = 'ambiguous' OR reason IN ('task_unreachable', 'may_have_run')
+                       THEN 'unknown'
                    WHEN state <> 'denied' OR reason IN (
                        'agent_refused', 'auth_required', 'attachment_unavailable', 'undecryptable',
                        'message_too_old', 'nobody_to_ask', 'owner_without_access',

@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content
 from corral.bridge.domain import Limits, Reason, State, storable
+from corral.bridge.ledger import restores
 from corral.bridge.ledger.jobs import Change, Job
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
@@ -166,6 +167,9 @@ class JobRun:
             apply = functools.partial(apply_requests, self.job, requests, limits)
         if self.job.quiet and reason is Reason.ANSWERED and not artifacts:
             reason = Reason.NOTHING_TO_REPORT if domain.is_quiet_reply(text) else reason
+        is_restored = functools.partial(restores.is_job_restored, self.job.job_id)
+        if reason in domain.NOT_RUN and await self.lease.read_with(is_restored):
+            reason, text, code = Reason.MAY_HAVE_RUN, "", code or reason
         await self.lease.store_result(
             reason,
             text=storable(text) or None,

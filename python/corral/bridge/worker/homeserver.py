@@ -10,6 +10,7 @@ from corral.bridge.matrix.directory import MAX_AGE_S, Room, RoomDirectory
 from corral.bridge.ports import Forbidden, Rooms
 
 if TYPE_CHECKING:  # mautrix is slow to import
+    from corral.bridge.account.session import Account
     from corral.bridge.matrix.client import MatrixRooms
 
 
@@ -30,6 +31,11 @@ class Homeserver:
     def has_spare_rate(self, ghost: str) -> bool:
         """Whether progress may be posted without delaying an answer."""
         return not self.rules.has_accounts or self.client.has_spare_rate(ghost)
+
+    async def check_ownership(self, ghost: str) -> str | None:
+        """Return a code if another deployment has, or may have, the agent's account."""
+        account = self.client.options.accounts.get(ghost) if self.rules.has_accounts else None
+        return await cast("Account", account).check_ownership() if account else None
 
     @classmethod
     def send_only(cls, rooms: Rooms) -> Self:

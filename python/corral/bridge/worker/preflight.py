@@ -20,6 +20,7 @@ from corral.core.crashpoints import crashpoint
 FRESH_JOB_S: Final = 5.0  # an older job may have outlasted an outage, so its room is read again
 JOIN_WAIT_S: Final = 60.0  # for a ghost that is invited but has not joined yet
 RETRY: Final = timedelta(seconds=1)
+OWNERSHIP_RETRY: Final = timedelta(seconds=5)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +32,8 @@ class FileRefusal:
 async def check_job(run: JobRun, age_s: float) -> Reason | None:
     """Return why the job must not run. Otherwise load its files into `run.files`."""
     job, homeserver = run.job, run.homeserver
+    if problem := await homeserver.check_ownership(job.ghost):
+        await run.postpone(OWNERSHIP_RETRY, problem)
     if job.expires and 0 < homeserver.rules.message_age_max_s < age_s:
         return Reason.MESSAGE_TOO_OLD
     room = await _read_joined_room(run, age_s)

@@ -31,6 +31,7 @@ CODES: Final[Mapping[Kind, str]] = {
         account_deactivated account_locked device_in_use homeserver_over_limit password_unsupported
         password_wrong terms_not_accepted token_expired token_of_other_user token_unknown
         login_refused token_without_device
+        account_in_use account_restored_elsewhere account_taken_over
         api_key_exposed certificate_expiring certificate_invalid restart_loop unit_failed
         units_unchecked *_fault
     """,

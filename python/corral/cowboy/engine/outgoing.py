@@ -13,12 +13,15 @@ from corral.cowboy.domain import (
     COST_FIELD,
     HEARD_FIELD,
     METADATA_FIELDS,
+    NOT_RUN_OUTCOMES,
     NOTICES,
+    RAN_EARLIER,
     WORK_FIELD,
     Ack,
     Outcome,
     Slot,
     State,
+    has_earlier_run,
     unpack_id,
 )
 from corral.cowboy.engine.machine import TurnMachine
@@ -84,6 +87,8 @@ def _format_content(turn: Turn) -> bytes | str:
         notice = CLOSED.format(reason=turn.detail)
     elif turn.detail:
         notice += f" ({turn.detail})"
+    if turn.outcome in NOT_RUN_OUTCOMES and has_earlier_run(turn.starts, turn.started_at_ms):
+        notice += f"\n\n{RAN_EARLIER}"
     notice += _format_work(turn)
     if heard:
         notice += "\n\n" + heard.decode(errors="replace")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from corral.cowboy import late
-from corral.cowboy.domain import pack_id
+from corral.cowboy.domain import NOT_RUN_OUTCOMES, has_earlier_run, pack_id
 from corral.cowboy.explain.facts import Delivery, Known, Pending, Queued, Seen
 
 SIDE_EFFECTS: Final = (
@@ -95,9 +95,10 @@ def _explain_received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Expl
 def _explain_dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     del seen
     if turn["started_at_ms"] is None:
+        again = " again; an earlier attempt may have run" if turn["starts"] else ""
         return Explanation(
             "starting",
-            "it is dispatched and has certainly not started",
+            f"it is dispatched and has certainly not started{again}",
             "when the runner will start it",
             f"fix the runner: {known.unhealthy}" if known.unhealthy else "wait a moment",
         )
@@ -218,7 +219,9 @@ def _explain_ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
         )  # fmt: skip
     words = _WORDS.get(outcome, f"it ended without a run ({outcome}); the sender was notified")
     dead = f"; a dead letter is kept as {turn['dead_id']}" if turn.get("dead_id") else ""
-    if outcome not in _MAY_HAVE_ACTED:
+    if outcome in NOT_RUN_OUTCOMES and has_earlier_run(turn["starts"], turn["started_at_ms"]):
+        words = f"its last attempt did not run ({outcome}), but an earlier one may have"
+    elif outcome not in _MAY_HAVE_ACTED:
         return Explanation(
             outcome,
             f"{words}{description}{dead}",

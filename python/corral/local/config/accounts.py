@@ -41,6 +41,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         metavar="USER",
         help="who may use the agent, such as @me:example.org; repeatable",
     )
+    add("--take-over", action="store_true", help="take the accounts from another deployment, once")
     add("--homeserver", type=own_agent.http_url, metavar="URL", help="default: from .well-known")
     add(
         "--replace-cross-signing",

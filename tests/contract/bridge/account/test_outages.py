@@ -112,9 +112,11 @@ async def test_nothing_from_before_a_restore_runs_again(credential):
         await stack.idle()
         async with stack.down():
             await copy_database(stack, "backup", "bridge")
+            for room in rooms * 2:
+                await alice.say(room, "pay the invoice")
         for room in rooms:
-            notice = await alice.sees(room, GHOST, "2 messages in this room were not run")
-            assert TOO_OLD in notice["content"]["body"]
+            notice = await alice.sees(room, GHOST, "2 messages in this room may have run")
+            assert "not run" not in notice["content"]["body"]
         assert len(stack.agent.prompts) == 5
         if credential == "token":  # its device stays, so the client has no reason for a new key
             alice.client.invalidate_outbound_session(rooms[0])

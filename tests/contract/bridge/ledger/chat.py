@@ -12,6 +12,7 @@ import aiohttp
 from aiohttp.test_utils import RawTestServer
 
 from corral.bridge import ports, service
+from corral.bridge.account import ownership
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.settings import BridgeSettings
 from corral.local.servers.ports import LOOPBACK, free_port
@@ -80,6 +81,7 @@ class Chat:
             with (
                 patch.object(service, "HttpAgents", return_value=self.agent),
                 patch.object(service, "limit_collections"),  # it would outlast the test
+                patch.object(ownership, "SETTLE_S", 0),
             ):
                 try:
                     yield self

@@ -8,10 +8,12 @@ from mautrix.api import Method
 from mautrix.errors import MatrixConnectionError
 
 from corral.bridge.account import session
+from corral.bridge.account.claims import RECORD_TYPE, allow_take_over
 from corral.bridge.account.session import SQL, Account, AccountError
 from corral.bridge.appservice.server import Intake
 from corral.bridge.errors import LedgerError
 from corral.bridge.matrix.api import HomeserverError
+from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.settings import AgentSettings
 from tests.contract.bridge.ledger.chat import SCOUT
 from tests.contract.bridge.ledger.kit import ALICE
@@ -100,6 +102,8 @@ async def test_messages_do_not_run_again_after_a_restore(chat, start):
     await start()
     backup = await chat.ledger.fetchrow("SELECT position, batches FROM bridge_accounts")
     await ask(chat, "once")
+    chat.add_message("@scout reply lost")
+    (await chat.wait_for_post("lost"))["content"]["body"] = PLACEHOLDER
     caught_up = "SELECT position = $1 FROM bridge_accounts"
     chat.add_message("a later batch, after the first was announced", SCOUT)
     await chat.wait_for_row(caught_up, str(len(chat.server.events)))
@@ -109,9 +113,22 @@ async def test_messages_do_not_run_again_after_a_restore(chat, start):
     )
     await chat.ledger.execute("UPDATE bridge_accounts SET position = $1, batches = $2", *backup)
     await start()
-    assert await chat.wait_for_row("SELECT reason FROM bridge_delegations") == "message_too_old"
+    reasons = await chat.wait_for_row("SELECT array_agg(reason) FROM bridge_delegations")
+    assert reasons == ["may_have_run"]  # the reply to the other one is in the room
     await ask(chat, "newest")
-    assert chat.prompts == ["reply once", "reply newest"]
+    assert chat.prompts == ["reply once", "reply lost", "reply newest"]
+
+
+async def test_another_deployments_account_is_used_only_after_a_take_over(chat, start):
+    other = {"deployment": "b", "generation": 1, "generation_id": "b", "start": 1, "start_id": "b"}
+    chat.server.account_data[SCOUT, RECORD_TYPE] = other
+    await start(unready="account_in_use")
+    assert [chat.server.count_requests(path) for path in ("/sync", "/logout")] == [0, 1]
+    await allow_take_over(chat.ledger, [SCOUT])
+    await start()
+    await chat.stop()
+    chat.server.account_data[SCOUT, RECORD_TYPE] = other | {"generation": 3}
+    await start(unready="account_taken_over")
 
 
 async def test_messages_from_before_the_invitation_do_not_run(chat, start):

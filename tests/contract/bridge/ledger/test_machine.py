@@ -4,6 +4,7 @@ import pytest
 
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Cancel, Committed, Refusal
+from corral.bridge.ledger import restores
 from corral.bridge.ledger.database import Target
 from corral.bridge.ports import (
     AuthFailed,
@@ -79,6 +80,18 @@ async def test_preflight_refuses_before_the_agent_is_called(bridge, reason):
     bridge.start()
     await bridge.quiet()
     assert (bridge.world.rooms.said(), bridge.world.agent.sends) == ([f"NOTICE {reason}"], [])
+
+
+@pytest.mark.suite("quick")
+async def test_a_restored_job_is_not_reported_as_not_run(bridge):
+    await bridge.stop()
+    await bridge.receive(mention("a"))
+    await bridge.pool.execute("UPDATE bridge_delegations SET created_at = '2020-01-01'")
+    await bridge.pool.execute("INSERT INTO bridge_storage (storage_id) VALUES ('the original')")
+    await bridge.pool.execute(restores.SQL["detect"])
+    bridge.start()
+    await bridge.quiet()
+    assert (bridge.world.rooms.said(), bridge.world.agent.sends) == (["NOTICE may_have_run"], [])
 
 
 async def test_a_worker_without_room_state_still_replies(bridge, monkeypatch):

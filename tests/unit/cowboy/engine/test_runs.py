@@ -353,6 +353,17 @@ def test_resume_gives_up_at_its_limit(most: int) -> None:
     assert world.runner.went[turn.id] == most
 
 
+def test_a_resumed_turn_that_cannot_start_does_not_deny_its_first_run() -> None:
+    world = World(on_interrupt="resume")
+    entry = stages.running(world)
+    world.runner.refusing = "no_such_program"
+    die(world)
+    world.finish()
+    ((outcome, text),) = world.answers(entry)
+    assert outcome == Outcome.START_FAILED
+    assert "may have done part of the work" in text
+
+
 def test_crashes_of_the_daemon_spend_no_start() -> None:
     world = World(on_interrupt="resume", dispatch_attempts_max=1)
     entry = stages.running(world)

@@ -295,6 +295,12 @@ def test_advice_names_a_runs_possible_side_effects(outcome: str) -> None:
     assert never.check == ()
 
 
+@pytest.mark.parametrize("starts", [1, 2])
+def test_a_failed_start_denies_only_its_own_attempt(starts: int) -> None:
+    told = explain(ENTRY, ABSENT, known("done", "start_failed", starts=starts), RECLAIM_IDLE_MS)
+    assert ("nothing ran" in str(told)) == (starts == 1)
+
+
 def test_a_running_turn_is_never_advised_for_resubmission() -> None:
     for state in set(State) - TERMINAL:
         told = explain(ENTRY, PRESENT, known(state, "held"), RECLAIM_IDLE_MS)

@@ -1,0 +1,17 @@
+"""When the ledger was last restored. It lacks what happened between its backup and that time."""
+
+from datetime import datetime
+from typing import Final
+
+from corral.bridge.connection import Connection
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/restores.sql")
+
+
+async def is_job_restored(job_id: str, database: Connection) -> bool:
+    return bool(await database.fetchval(SQL["is_job_earlier"], job_id))
+
+
+async def precedes_restore(instant: datetime, database: Connection) -> bool:
+    return bool(await database.fetchval(SQL["is_earlier"], instant))
