@@ -108,10 +108,12 @@ async def kill_in_mid_turn(chat, shell, lab):
 
 
 async def retry_after_usage_limit(chat, lab):
-    with lab.usage_limit(time.time() + 40):
+    with lab.usage_limit(time.time() + 7200):
         await chat.say("SAY{{after the limit}}")
         notice = shown(await chat.sees("usage limit"))["body"]
     await chat.say(re.search(r"!retry at [\d :-]+[\w/]+", notice)[0])
+    await chat.sees("will run again")
+    await chat.say("!retry in 1 minute")
     await chat.sees("after the limit")
 
 

@@ -86,6 +86,7 @@ class Job:
     context_key: str | None = None  # None: the room's conversation
     aside_to: str | None = None  # the job during whose approval it was written
     aside_generation: int | None = None  # that job's question
+    retry_of: str | None = None
     repeats_work: bool = False  # it retries a job that may have reached the agent
     step: str | None = None  # Markdown on what the agent is doing
     progress_event_id: str | None = None  # of a direct chat's message; empty: possibly sent

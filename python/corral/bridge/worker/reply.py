@@ -140,9 +140,9 @@ def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
 
 
 def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
-    """Notify the asker if the reply took long enough for them to have looked away."""
+    """Notify the asker if they may have looked away. A retry may have been asked for days ago."""
     job, contents, txn_id = run.job, run.contents, _first_txn_id(run)
-    away = job.placeholder or job.took_s >= NOTIFY_AFTER_S or not job.has_event
+    away = job.placeholder or job.took_s >= NOTIFY_AFTER_S or not job.has_event or job.retry_of
     where = dataclasses.replace(reply_place(run), notify=(away and job.sender) or None)
     edited = job.primary_event_id if job.placeholder and edit else None
     _, reason = intended_outcome(job)

@@ -162,3 +162,10 @@ async def test_only_a_valid_time_replaces_the_earlier_one(chat):
     assert await chat.ledger.fetchval(ACTIVE) == 1
     assert await run_due(chat, command) == "task_failed"
     assert len(chat.prompts) == 2
+
+
+async def test_a_quick_result_still_notifies(chat):
+    _, command = await schedule_retry(chat)
+    await run_due(chat, command)
+    result = chat.server.events[-1]["content"]
+    assert (result["msgtype"], result["m.mentions"]) == ("m.text", {"user_ids": [ALICE]})
