@@ -107,11 +107,12 @@ def _check_secret_file(path: Path | None) -> None:
     files.read_secret(path)
 
 
-async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_service: bool) -> None:
-    """Raise an error if the homeserver refused an account. `status` is from `watch_logins`.
+async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_service: bool) -> bool:
+    """Return whether every account receives its messages. `status` is from `watch_logins`.
 
-    A service that has run before stays up instead. Its bridge then spaces out the logins, which
-    restarts would not, and continues by itself when the problem is gone.
+    Raise an error if the homeserver refused an account. A service that has run before stays up
+    instead. Its bridge then spaces out the logins, which restarts would not, and continues by
+    itself when the problem is gone.
     """
     known = _read_record(stack.base)
     names = [agent.account for agent in stack.settings.agents.values()]
@@ -121,7 +122,7 @@ async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_serv
         if is_fatal:
             raise error
         _warn(f"{error}; messages wait until then")
-        return
+        return False
     if not is_service and await cross_signing.settle_keys(stack.base):
         await _wait_for_invitations(stack)
     write_private(
@@ -129,10 +130,11 @@ async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_serv
     )
     if "sync_failing" in status.get("warnings", ()):
         _warn("the homeserver is unavailable; messages wait there, and the bridge keeps trying")
-        return
+        return False
     for finding in await check_accounts(stack.settings, _locate_ledger(stack)):
         if finding.code in SHOWN_WARNINGS:
             _warn(f"{finding.text} ({finding.hint})")
+    return True
 
 
 async def _wait_for_invitations(stack: BridgeStack) -> None:

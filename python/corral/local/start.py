@@ -89,10 +89,13 @@ async def _serve(parts: Parts, mode: Mode) -> None:
         if kinds := [kind for kind in parts.processes if kind != REDIS]:
             timeout_s = START_TIMEOUT_S if bridge else READY_TIMEOUT_S
             await agents.start(*agents.name_processes(*kinds), timeout_s=timeout_s)
-    is_new = bridge is not None and await _start_bridge(bridge, mode)
+    is_receiving = bridge is None or await _start_bridge(bridge, mode)
+    is_new = bridge is not None and bridge.options.has_synapse and await trial_room.set_up(bridge)
     console = ConsoleSocket.open(parts.directory)
     steps = await cross_signing.list_next_steps(parts.directory) if bridge else []
     state = "running, with a step left" if steps else "ready"
+    if not is_receiving:
+        state = "running, but an account cannot receive messages"
     summary = f"up: {state}; logs in {parts.supervisors[0].logs}"
     usage = f"Console: {console.link}"
     if bridge:
@@ -118,7 +121,7 @@ async def _prepare_bridge(stack: BridgeStack, mode: Mode) -> None:
 
 
 async def _start_bridge(stack: BridgeStack, mode: Mode) -> bool:
-    """Return whether the trial room's user is new."""
+    """Return whether every agent can receive messages."""
     status = {} if stack.options.has_synapse else account_up.watch_logins(stack)
     for name in stack.processes:
         _print_starting(name)
@@ -128,9 +131,8 @@ async def _start_bridge(stack: BridgeStack, mode: Mode) -> bool:
         if name == POSTGRES:
             await take_over.apply_request(stack.base, stack.postgres.dsn("bridge"))
     if stack.options.has_synapse:
-        return await trial_room.set_up(stack)
-    await account_up.check_logins(stack, status, is_service=mode.is_service)
-    return False
+        return True
+    return await account_up.check_logins(stack, status, is_service=mode.is_service)
 
 
 def _print_starting(names: str) -> None:

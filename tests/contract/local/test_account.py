@@ -201,7 +201,7 @@ async def test_a_later_start_survives_an_outage_and_a_service_a_refusal(
     assert str(token) in shell.run("up", "--dir", str(base), status=78).stderr
     with shell.start("up", "--service", "--dir", str(base)) as service:
         try:
-            assert "up: ready" in await asyncio.to_thread(service.stdout.readline)
+            assert "cannot receive" in await asyncio.to_thread(service.stdout.readline)
             token.write_text(bot.token)
             await ask(alice, room, "with the new token", "with the new token")
         finally:
@@ -237,7 +237,7 @@ async def test_another_account_reports_a_missing_token_file(shell, a2a_url, serv
     flags = ("--config", "corral.toml", "--bridge-setting", "alert_after_s=1")
     with shell.start("up", "--service", *flags) as service:
         try:
-            assert "up: ready" in await asyncio.to_thread(service.stdout.readline)
+            assert "cannot receive" in await asyncio.to_thread(service.stdout.readline)
             await ask(alice, rooms[BOT], "still here", "still here")
             await alice.sees(rooms[BOT], BOT, "Fault: account first")
             token.write_text(first.token)
