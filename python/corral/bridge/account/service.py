@@ -97,6 +97,8 @@ class AccountIntake:
         for sync, chats in self._work:
             if sync.account.problem:
                 return sync.account.problem
+            if sync.was_displaced:
+                return "first_sync"
             if not (chats.tried if sync.synced.is_set() else sync.tried).is_set():
                 return "first_sync"
             if not sync.synced.is_set():

@@ -20,7 +20,7 @@ from corral.bridge import crashpoints
 from corral.bridge.account import session
 from corral.bridge.account.claims import BATCHES_TYPE
 from corral.bridge.account.gaps import Gaps, read_delay_s
-from corral.bridge.account.problems import SHARED
+from corral.bridge.account.problems import NOT_OURS, SHARED
 from corral.bridge.account.session import SQL, Account, AccountError
 from corral.bridge.account.timeline import Event, Span, build_filter
 from corral.bridge.connection import Connection
@@ -82,6 +82,7 @@ class AccountSync:
     device: KeyReceiver | None = None
     tried: asyncio.Event = field(default_factory=asyncio.Event)
     synced: asyncio.Event = field(default_factory=asyncio.Event)
+    was_displaced: bool = False  # by another deployment, and it has not synced since
     _failure: str = ""
     _batches: int = 0  # as announced to the homeserver
     _announcing: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -106,6 +107,7 @@ class AccountSync:
                 if code != self._failure and not isinstance(error, AccountError):
                     _log.warning("sync failed; retrying", user_id=user_id, code=code)
                 self._failure = code
+                self.was_displaced |= self.account.problem in NOT_OURS
                 delay_s = read_delay_s(error)
             except Exception as error:
                 _log.error("internal error in the sync", user_id=user_id, **logs.fault(error))
@@ -137,6 +139,7 @@ class AccountSync:
                     _log.info("sync works again", user_id=account.user_id)
                 self._failure, wait_s = "", SYNC_WAIT_S
                 backoff.reset()
+                self.was_displaced = False
                 self.synced.set()
                 self.tried.set()
 
