@@ -1,0 +1,61 @@
+"""Run git like an agent: contained, and killed by the next runner if this one dies."""
+
+import asyncio
+import os
+import secrets
+from collections.abc import Mapping
+from pathlib import Path
+
+from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT, TOKEN_VARIABLE, AcpPlan
+from corral.cowboy.runner.supervision.launcher import Launcher
+from corral.cowboy.runner.supervision.store import RecordPhase
+
+NO_HOOKS = ("-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=")
+_REPOSITORY_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY")
+
+
+class CommandError(Exception):
+    """A program failed. The message is its standard error, which is for the operator."""
+
+
+class Git:
+    """Runs git, and the few other programs that clones need."""
+
+    def __init__(self, plan: AcpPlan, launcher: Launcher) -> None:
+        self.leaders: set[int] = set()  # pids that only this object may reap
+        self.environment = plan.environment
+        self._launcher = launcher
+
+    async def run_in(self, checkout: Path, *arguments: str) -> str:
+        """Run git in a clone that an agent has had, and whose configuration it may have written.
+
+        `--git-dir` keeps git from using a repository further up, if this one is damaged.
+        """
+        return await self.run("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
+
+    async def run(self, *command: str, variables: Mapping[str, str] | None = None) -> str:
+        """Return the program's output. Raises `CommandError` and `OSError`."""
+        token = secrets.token_hex(16)
+        given = {**self.environment, **(variables or {}), "GIT_TERMINAL_PROMPT": "0"}
+        environment = {**DEFAULT_ENVIRONMENT, TOKEN_VARIABLE: token.encode()} | {
+            os.fsencode(name): os.fsencode(value)
+            for name, value in given.items()
+            if name not in _REPOSITORY_VARIABLES
+        }
+        record = self._launcher.record(f"git-{token}", 1, token).at(RecordPhase.WENT)
+        launched = self._launcher.launch(record, command, environment, Path("/"))
+        process = AgentProcess(launched, self._launcher.store, lambda: None)
+        self.leaders.add(process.pid)
+        try:
+            _, reader = await process.start()
+            output = await reader.read()
+            await process.exited.wait()
+        finally:
+            closing = asyncio.create_task(process.close())
+            closing.add_done_callback(lambda _: self.leaders.discard(process.pid))
+            end = await asyncio.shield(closing)
+        if end.exit_status != 0:
+            cause = end.start_error or process.stderr_tail.decode(errors="replace")
+            raise CommandError(f"{command[0]}: {cause}")
+        return os.fsdecode(output).strip()
