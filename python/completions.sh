@@ -13,6 +13,7 @@ completions() {
         status) candidates='--dir --watch --json' ;;
         doctor) candidates='--dir --all --json' ;;
         messages) candidates='--attention --state --origin --agent --sender --room --since --until --limit --cursor --dir --json' ;;
+        clones) candidates='--dir --json' ;;
         console) candidates='--dir --port' ;;
         service) candidates='install restart status uninstall --dir' ;;
         setup) candidates='--test' ;;

@@ -53,17 +53,27 @@ async def bob(chain, ann):
         yield Room(person, ann.id)
 
 
-async def test_the_choice_survives_a_kill_and_new(chain, ann):
+async def test_the_clone_survives_a_kill_and_new_but_not_a_guest(chain, ann):
     earlier = await ann.person.say(ann.id, "a message to quote")
     await ann.final("echo: a message")
     await ann.ask("!project shop write report.md changed", reply_to=earlier)
     await ann.final("in its own clone")
     await chain.kill(RUNNER)
+    assert "runner" in (await chain.run("corral", "clones", status=1))["unavailable"][AGENT]
     await chain.start(RUNNER)
     await ann.ask("sh echo after the kill: $(cat report.md)")
     await ann.final("after the kill: changed")
     await ann.ask("!new sh echo after new: $(cat report.md)")
-    await ann.final("after new: committed")
+    assert "keeps the previous one's clone" in (await ann.final("after new: changed"))["body"]
+    await ann.ask("!new")
+    await ann.ask("!new sh echo twice: $(cat report.md) in $PWD")
+    path = (await ann.final("twice: changed"))["body"].split()[-1]
+    listed = {clone["path"]: clone for clone in (await chain.run("corral", "clones"))["clones"]}
+    assert (listed[path]["project"], listed[path]["work"]) == ("shop", "1 uncommitted change")
+    async with NioPerson(chain.person.url, "guest") as guest:
+        ok(await guest.client.join(ann.id))
+        await Room(guest, ann.id).ask("sh echo the guest: $(cat report.md)")
+        await ann.final("the guest: committed")
 
 
 async def test_a_group_names_its_senders_and_guards_its_mode(ann, bob):
@@ -104,6 +114,9 @@ async def test_the_doctor_warns_that_several_people_share_the_agent(chain):
 
 
 async def test_schedules_and_webhooks_work_in_a_project_and_leave_the_room_alone(chain, ann):
+    await ann.ask("!project shop write report.md changed")
+    await ann.ask("!new !project default")
+    await ann.final("is in no project")
     port = free_port()
     common = {"agent": AGENT, "room": ann.id, "project": "shop"}
     hook = {"auth": "bearer", "secret_file": str(write_secret(chain.base)), "prompt": "Look."}
@@ -119,7 +132,7 @@ async def test_schedules_and_webhooks_work_in_a_project_and_leave_the_room_alone
         await until_async(lambda: ledger.fetchval(MAKE_DUE), PATIENCE_S, "the schedule")
     await ann.final("nightly: committed")
     await ann.ask("!new !project")
-    await ann.final("is in no project")
+    assert "is in no project" in (await ann.final("Choose one with"))["body"]
 
 
 async def test_two_threads_change_one_file_at_once(chain, ann):

@@ -9,7 +9,7 @@ from tests.contract.agents import Chat, create_repository, house_with, lines, sc
 from tests.crash.test_acp_kills import assert_one_reply_each, in_turn
 from tests.harness.agents.lab import write_script
 from tests.harness.armed import alive
-from tests.harness.inbound.boundaries import PROJECTS
+from tests.harness.inbound.boundaries import HANDED_OVER, PROJECTS
 
 INSPECT = "sh cat report.md; git status --porcelain; ls -A .. | grep -c 'shop\\|temporary'"
 
@@ -25,6 +25,22 @@ async def test_the_runner_dies_at_every_point(tmp_path):
             assert where in (await chat.say("!project")).content
         assert (await chat.say(INSPECT)).content == b"whole\n1"
         assert sorted(house.kills()) == sorted(PROJECTS)
+        await assert_one_reply_each(house)
+
+
+async def test_the_runner_dies_during_a_hand_over(tmp_path):
+    projects = {"shop": create_repository(tmp_path / "shop", report="whole\n")}
+    runner = scripted(tmp_path, projects=projects)
+    async with house_with(runner, {RUNNER: in_turn([HANDED_OVER])}) as house:
+        await house.start()
+        first = Chat(house)
+        await first.say("!project shop write report.md changed")
+        second = Chat(house, lineage=first.channel)
+        assert (await second.say("hello")).outcome == "interrupted"
+        reply = (await second.say("sh cat report.md")).content
+        assert b"keeps the previous one's clone" in reply
+        assert reply.endswith(b"changed")
+        assert list(house.kills()) == [HANDED_OVER]
         await assert_one_reply_each(house)
 
 

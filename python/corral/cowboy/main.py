@@ -19,6 +19,7 @@ from corral import __version__
 from corral.core.cli import defer_garbage_collection, log_level_option
 from corral.core.diagnosis.queries import add_query_commands
 from corral.core.errors import UsageError
+from corral.cowboy.cli.clones import clones
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     EXIT_UNHEALTHY,
@@ -335,7 +336,7 @@ def schema() -> None:
     click.echo(schema_text(), nl=False)
 
 
-for _command in (turns, doctor, explain, resubmit, reply, post):
+for _command in (turns, clones, doctor, explain, resubmit, reply, post):
     cli.add_command(_command)
 add_query_commands(cli, list_requests, "explain")
 

@@ -100,10 +100,13 @@ def send(
         row = _answer_question(conn, caller, message, now_ms)
     else:
         row = _create_task(conn, caller, message, limits, now_ms)
+    chat = domain.scope_chat(caller.client, message.chat)
+    if chat.lineage:
+        chat = replace(chat, lineage=_find_channel(conn, caller, chat.lineage))
     values = key | {
         "task": row["id"], "role": "user", "fingerprint": fingerprint, "text": message.text,
         "user": message.user, "traceparent": message.traceparent, "approval": row["approval"],
-        "chat": domain.scope_chat(caller.client, message.chat).encode(), "now_ms": now_ms,
+        "chat": chat.encode(), "now_ms": now_ms,
     }  # fmt: skip
     message_row = _insert_message(
         conn, values, join_encoded(message.attachments, message.schedule_context)
@@ -133,10 +136,16 @@ def _create_task(
         "task_id": task_id, "agent": caller.agent, "client": caller.client, "context_id": named,
         "now_ms": now_ms,
     }  # fmt: skip
-    unscoped = _fetch_one(conn, "unscoped_channel", values) is not None
-    values["channel"] = named if unscoped else domain.channel(caller.client, named)
+    values["channel"] = _find_channel(conn, caller, named)
     conn.execute(_SQL["insert_task"], values)
     return task_row(conn, task_id)
+
+
+def _find_channel(conn: sqlite3.Connection, caller: Caller, context_id: str) -> str:
+    context = {"agent": caller.agent, "client": caller.client, "context_id": context_id}
+    if _fetch_one(conn, "unscoped_channel", context) is not None:
+        return context_id
+    return domain.channel(caller.client, context_id)
 
 
 def create_late_task(

@@ -241,6 +241,37 @@ def dismiss(
     output.show({"dismissed": dismissed}, f"dismissed: {len(dismissed)}")
 
 
+@cli.command()
+@dir_option
+@timeout_option
+@json_option
+@click.pass_obj
+def clones(output: Output, chosen: tuple[Path, ...], within_s: float) -> int:
+    """List project clones and their unfinished work.
+
+    Each agent's runner inspects its own clones. Exits with status 1 if one is unavailable.
+
+    \b
+    Example:
+      corral clones --json
+    """
+    import asyncio
+
+    from corral import programs
+    from corral.core.errors import UnavailableError
+    from corral.cowboy.cli.clones import print_clones
+
+    here, variables, _, _ = _find_services(chosen)
+    cowboy = next((program for program in here if program.name == "cowboy"), None)
+    if cowboy is None:
+        raise UnavailableError("no agent runs here", hint="run this on the agents' host")
+    question = programs.Question("clones", ("clones",))
+    (answer,) = asyncio.run(programs.query(cowboy, [question], variables, within_s))
+    if answer.data is None:
+        raise UnavailableError(answer.trouble)
+    return print_clones(output, answer.data)
+
+
 @cli.command("check-host")
 @timeout_option
 @json_option

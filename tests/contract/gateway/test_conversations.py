@@ -327,10 +327,11 @@ async def test_a_canceled_task_expects_the_cost_of_its_turn(ends):
 async def test_a_chat_reaches_the_inbox_with_a_place_of_the_clients_own(ends):
     chats = []
     for client in list(CLIENTS)[:2]:
-        chat = {"place": "room", "group": True, "admin": "yes"}
+        chat = {"place": "room", "group": True, "admin": "yes", "lineage": "context"}
         await ends.send("hi", client=client, metadata={CHAT_URI: chat})
         chats.append(json.loads((await ends.inbox())["corral_chat"]))
     assert chats[0].pop("place") != chats[1].pop("place")
+    assert chats[0].pop("lineage") != chats[1].pop("lineage")
     assert chats == [{"group": True}] * 2
 
 

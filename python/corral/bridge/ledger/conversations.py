@@ -153,6 +153,8 @@ async def _end_conversation(
     rename = key, notice.ghost, add_branch(key, notice.notice_id)
     await connection.execute(SQL["retire_jobs"], *rename, _list_later_jobs(plan, notice))
     await connection.execute(SQL["retire_context"], *rename)
+    if notice.kind == NoticeKind.NEW:
+        await connection.execute(SQL["add_predecessor"], *rename)
     await retries.end_with_conversation(connection, key, notice.ghost)
 
 
@@ -177,6 +179,7 @@ async def _apply(
     elif notice.kind == NoticeKind.NEW:
         await _end_conversation(connection, notice.context_key or notice.room_id, notice, plan)
     elif notice.kind == NoticeKind.GUEST:
+        await connection.execute(SQL["drop_predecessors"], notice.room_id, notice.ghost)
         later = _list_later_jobs(plan, notice)
         rows = await connection.fetch(SQL["open_contexts"], notice.room_id, notice.ghost, later)
         for row in rows:
@@ -187,4 +190,5 @@ async def _apply(
         move = notice.context_key, notice.ghost, notice.room_id
         await connection.execute(SQL["move_jobs"], *move)
         await connection.execute(SQL["move_context"], *move)
+        await connection.execute(SQL["move_predecessors"], *move)
         await connection.execute(store.SQL["move"], *move)

@@ -243,8 +243,15 @@ class LeasedJob:
 
     async def read_context_id(self) -> str | None:
         """The context id of this room's conversation with the agent."""
-        context_id: str | None = await self._ledger.fetchval(SQL["conversation"], self.job.job_id)
+        context_id, _ = await self.read_conversation()
         return context_id
+
+    async def read_conversation(self) -> tuple[str | None, str]:
+        """Return the conversation's context id, and its `Chat.lineage`."""
+        row = await self._ledger.fetchrow(SQL["conversation"], self.job.job_id)
+        if row is None:
+            return None, ""
+        return row["context_id"], row["lineage"] or ""
 
     async def read_with(self, read: Callable[[Connection], Awaitable[T]]) -> T:
         """Run a read that is not about this job's row."""

@@ -155,6 +155,13 @@ UPDATE bridge_delegations SET context_key = $3
 -- name: retire_context
 UPDATE bridge_contexts SET room_id = $3 WHERE room_id = $1 AND ghost = $2;
 
+-- name: add_predecessor
+INSERT INTO bridge_predecessors (context_key, ghost, ended_key) VALUES ($1, $2, $3);
+
+-- name: drop_predecessors
+-- Later conversations of ghost $2 in room $1 and its threads inherit nothing.
+DELETE FROM bridge_predecessors WHERE split_part(context_key, ' ', 1) = $1 AND ghost = $2;
+
 -- name: open_contexts
 -- The keys of ghost $2's conversations in room $1 that a new message would continue. $3: jobs to
 -- leave out.
@@ -177,6 +184,9 @@ UPDATE bridge_delegations
 INSERT INTO bridge_contexts (room_id, ghost, context_id)
 SELECT $3, ghost, context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2
 ON CONFLICT DO NOTHING;
+
+-- name: move_predecessors
+UPDATE bridge_predecessors SET context_key = $3 WHERE context_key = $1 AND ghost = $2;
 
 -- name: mark_waiting
 -- Requests that have been queued for longer than $1. At most $2 signs are unsent at any time.
@@ -257,8 +267,14 @@ WITH links AS (
     DELETE FROM bridge_room_notices
      WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert'))
        AND done_at < statement_timestamp() - $1::interval
+), predecessors AS (
+    DELETE FROM bridge_predecessors AS p
+     WHERE NOT EXISTS (SELECT FROM bridge_lineages WHERE ended_key = p.ended_key)
+       AND NOT EXISTS (SELECT FROM bridge_delegations
+                        WHERE terminal_at IS NULL AND context_key = p.ended_key)
 )
 DELETE FROM bridge_contexts AS c
  WHERE strpos(room_id, E'\n') > 0
+   AND NOT EXISTS (SELECT FROM bridge_lineages WHERE ended_key = c.room_id)
    AND NOT EXISTS (SELECT FROM bridge_delegations
                     WHERE terminal_at IS NULL AND context_key = c.room_id);

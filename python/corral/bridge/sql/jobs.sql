@@ -457,8 +457,12 @@ SELECT EXISTS (SELECT FROM bridge_delegations AS d JOIN bridge_delegations AS ot
                 WHERE d.job_id = $1);
 
 -- name: conversation
-SELECT c.context_id FROM bridge_delegations AS d
-  JOIN bridge_contexts AS c ON c.room_id = coalesce(d.context_key, d.room_id) AND c.ghost = d.ghost
+SELECT c.context_id,
+       (SELECT l.context_id FROM bridge_lineages AS l
+         WHERE l.context_key = split_part(coalesce(d.context_key, d.room_id), E'\n', 1)
+           AND l.ghost = d.ghost) AS lineage
+  FROM bridge_delegations AS d
+  LEFT JOIN bridge_contexts AS c ON c.room_id = coalesce(d.context_key, d.room_id) AND c.ghost = d.ghost
  WHERE d.job_id = $1;
 
 -- name: clocks

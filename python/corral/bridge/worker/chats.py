@@ -15,7 +15,7 @@ LOOKUP_TIMEOUT_S: Final = 3.0
 ADMIN_POWER_LEVEL: Final = 100  # what clients call "Admin"
 
 
-async def describe_chat(job: Job, homeserver: Homeserver) -> Chat:
+async def describe_chat(job: Job, homeserver: Homeserver, lineage: str = "") -> Chat:
     """If the homeserver does not say, the room is a group and the sender is no admin."""
     key = ContextKey.parse(job.context_key or job.room_id)
     if key.branch == job.job_id and not job.task_id:  # an isolated run shares nothing with its room
@@ -33,5 +33,10 @@ async def describe_chat(job: Job, homeserver: Homeserver) -> Chat:
                 level = await homeserver.client.power_level(job.room_id, job.sender)
                 admin = level is not None and level >= ADMIN_POWER_LEVEL
     return Chat(
-        place, group=group, admin=admin, unprompted=not job.has_event, retry=job.repeats_work
+        place,
+        group=group,
+        admin=admin,
+        unprompted=not job.has_event,
+        retry=job.repeats_work,
+        lineage=lineage,
     )

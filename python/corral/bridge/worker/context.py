@@ -182,10 +182,10 @@ class JobRun:
         )
         crashpoint(crashpoints.RESULT)
 
-    async def load_metadata(self, card: ports.Card) -> None:
+    async def load_metadata(self, card: ports.Card, lineage: str = "") -> None:
         """Read the asker's time zone, schedules and chat, if the agent's card asks for them."""
         if card.chat:
-            self.chat = await describe_chat(self.job, self.homeserver)
+            self.chat = await describe_chat(self.job, self.homeserver, lineage)
         if card.schedule_context:
             read = functools.partial(read_context, self.job, await self.read_schedule_limits())
             self.schedule_context = await self.lease.read_with(read)

@@ -70,8 +70,8 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     if card is None:
         return
     await merge.merge_waiting(run)
-    await run.load_metadata(card)
-    known = await run.lease.read_context_id()
+    known, lineage = await run.lease.read_conversation()
+    await run.load_metadata(card, lineage)
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None
     context_id = job.context_id or known or proposed
@@ -298,7 +298,8 @@ async def _resend_message(run: JobRun) -> bool:
         if isinstance(card, ports.Card):
             if not await _is_within_retention(run, card):
                 return False
-            await run.load_metadata(card)
+            _, lineage = await run.lease.read_conversation()
+            await run.load_metadata(card, lineage)
             response = await _send_message(run)
             if isinstance(
                 response, ports.Refused

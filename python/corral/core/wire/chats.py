@@ -12,13 +12,18 @@ PLACE_MAX_CHARS: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class Chat:
-    """`place` identifies the room or thread. Unlike a channel, it outlasts `!new`."""
+    """`place` identifies the room or thread. Unlike a channel, it outlasts `!new`.
+
+    `lineage` names the first of the conversations that `!new` has replaced with this one: by its
+    context id in A2A, and by its channel in the inbox.
+    """
 
     place: str = ""
     group: bool = False  # several people can write there
     admin: bool = False  # the sender administers the room
     unprompted: bool = False  # a schedule or webhook sent the message
     retry: bool = False  # an earlier attempt at the message may have done part of its work
+    lineage: str = ""
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -33,11 +38,14 @@ def from_json(value: object) -> Chat:
     """Read a parsed object. Unknown keys and invalid values are ignored."""
     if not isinstance(value, dict):
         return Chat()
-    place = value.get("place")
-    if not isinstance(place, str) or len(place) > PLACE_MAX_CHARS or not place.isprintable():
-        place = ""
     flags = {name: value.get(name) is True for name in ("group", "admin", "unprompted", "retry")}
-    return Chat(place, **flags)
+    return Chat(_read_id(value.get("place")), lineage=_read_id(value.get("lineage")), **flags)
+
+
+def _read_id(value: object) -> str:
+    if isinstance(value, str) and len(value) <= PLACE_MAX_CHARS and value.isprintable():
+        return value
+    return ""
 
 
 def decode(field: bytes | None) -> Chat:

@@ -51,6 +51,7 @@ class ControlHandlers:
         return {
             "status": self.status,
             "alerts": self.alerts,
+            "clones": self.clones,
             "adopt": self.adopt,
             "backup": self.backup,
             "turns": self.turns,
@@ -89,6 +90,12 @@ class ControlHandlers:
     async def alerts(self, _request: Request) -> dict[str, object]:
         """List the faults of which the operator is to be told."""
         return {"alerts": [finding.as_dict() for finding in await self._find_alerts()]}
+
+    async def clones(self, _request: Request) -> dict[str, object]:
+        """Only the runner may inspect a clone: it runs git with the agent's rights."""
+        runner = self._daemon.runner
+        clones = await runner.list_clones() if runner else ()
+        return {"clones": [asdict(clone) for clone in clones]}
 
     async def _find_alerts(self) -> list[Finding]:
         found = await self._faults.refresh()

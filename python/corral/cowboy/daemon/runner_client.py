@@ -12,9 +12,12 @@ from typing import cast
 
 from corral.core import logs
 from corral.core.backoff import Backoff
+from corral.core.errors import UnavailableError
 from corral.cowboy.runner import protocol as domain
 from corral.cowboy.runner.frames import FrameError, FrameSplitter
 from corral.cowboy.runner.protocol import (
+    Clone,
+    Clones,
     Hello,
     PrepareRequest,
     Rejected,
@@ -24,6 +27,7 @@ from corral.cowboy.runner.protocol import (
 )
 
 HELLO_TIMEOUT_S = 5.0
+CLONES_TIMEOUT_S = 25.0  # longer than the runner waits for git
 RETRY_INITIAL_S = 0.05
 RETRY_MAX_S = 0.5
 # Drop the connection if the runner stops reading. A new one starts with a query.
@@ -100,6 +104,20 @@ class RunnerClient:
     def forget(self, turn: str, attempt: int) -> bool:
         return self._send(domain.Forget(turn, attempt))
 
+    async def list_clones(self) -> tuple[Clone, ...]:
+        """Raises `UnavailableError`."""
+        connection = self._connection
+        if connection is None or not self._send(domain.ListClones()):
+            raise UnavailableError("the runner is not connected", hint="see corral doctor")
+        if connection.clones.done():
+            connection.clones = asyncio.Future()
+        response = connection.clones
+        await asyncio.wait([response], timeout=CLONES_TIMEOUT_S)
+        if response.cancelled() or not response.done():
+            hint = "try again; restart it if it runs an older release"
+            raise UnavailableError("the runner did not respond", hint=hint)
+        return response.result()
+
     def _send(self, request: Request) -> bool:
         frame = domain.encode_request(request)
         return self._connection is not None and self._connection.send(frame)
@@ -153,6 +171,7 @@ class _Connection(asyncio.Protocol):
         self.runner_id: str | None = None
         self.answered = asyncio.Event()
         self.lost = asyncio.Event()
+        self.clones: asyncio.Future[tuple[Clone, ...]] = asyncio.Future()
 
     def send(self, frame: bytes) -> bool:
         if not self._open or self._transport is None:
@@ -186,6 +205,7 @@ class _Connection(asyncio.Protocol):
         self._open = False
         self.answered.set()
         self.lost.set()
+        self.clones.cancel()
 
     def _handle_event(self, event: domain.Event) -> None:
         match event:
@@ -200,6 +220,9 @@ class _Connection(asyncio.Protocol):
             case Rejected(reason):
                 _log.error("runner_rejected", reason=reason)
                 self.abort()
+            case Clones(clones):
+                if not self.clones.done():
+                    self.clones.set_result(clones)
             case _ if self.runner_id is not None:
                 self._on_event(event)
             case _:

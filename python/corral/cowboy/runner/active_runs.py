@@ -14,15 +14,16 @@ from corral.cowboy.runner.outcome import Cause
 from corral.cowboy.runner.protocol import (
     AGENT_BUSY,
     CHANNEL_BUSY,
+    Event,
     Finished,
     Forget,
     Go,
     Kill,
+    ListClones,
     Prepared,
     PrepareRequest,
     Query,
     Refused,
-    RunnerEvent,
     RunPhase,
     RunResult,
     RunState,
@@ -43,7 +44,7 @@ FORGET_DONE = register("runner.forget.done", "the result and its record are drop
 
 RESULTS_HELD_MAX = 4096
 
-RunRequest = PrepareRequest | Go | Query | Kill | Forget
+RunRequest = PrepareRequest | Go | Query | Kill | Forget | ListClones
 
 _log = logs.get("cowboy.runner")
 
@@ -84,7 +85,7 @@ class RunTable:
         starter: Starter,
         store: RecordStore,
         never_went: Mapping[str, int],
-        send: Callable[[RunnerEvent], None],
+        send: Callable[[Event], None],
         on_change: Callable[[], None],
     ) -> None:
         self._starter = starter
@@ -127,6 +128,8 @@ class RunTable:
                 self._kill(turn, attempt, reason)
             case Forget(turn, attempt):
                 self._forget(turn, attempt)
+            case ListClones():
+                self._starter.send_clones(self._send)
 
     def stop(self) -> None:
         """Ignore further prepares and kill all runs. Their outcomes stay unknown."""

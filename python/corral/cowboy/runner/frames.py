@@ -81,6 +81,12 @@ class Fields:
             raise FrameError(f"{key}: expected an object")
         return Fields(value)
 
+    def objects(self, key: str) -> list["Fields"]:
+        value = self._fields.get(key)
+        if not isinstance(value, list) or not all(isinstance(item, dict) for item in value):
+            raise FrameError(f"{key}: expected a list of objects")
+        return [Fields(item) for item in value]
+
     def member(self, key: str, kind: type[_Member]) -> _Member:
         try:
             return kind(self.text(key))

@@ -168,7 +168,12 @@ class Forget:
     attempt: int
 
 
-Request = Hello | PrepareRequest | Go | Query | Kill | Forget
+@dataclass(frozen=True, slots=True)
+class ListClones:
+    """The runner responds with `Clones`."""
+
+
+Request = Hello | PrepareRequest | Go | Query | Kill | Forget | ListClones
 
 # --- runner to daemon -------------------------------------------------------------------------
 
@@ -255,8 +260,24 @@ class Late:
     thread: bytes | None
 
 
+@dataclass(frozen=True, slots=True)
+class Clone:
+    """``work`` describes what exists nowhere else. ``in_use``: an agent works or asks there."""
+
+    project: str
+    path: str
+    branch: str
+    work: str
+    in_use: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Clones:
+    clones: tuple[Clone, ...]
+
+
 RunnerEvent = Prepared | Refused | RunState | Finished | Progress | Late
-Event = RunnerEvent | Welcome | Rejected
+Event = RunnerEvent | Welcome | Rejected | Clones
 
 # --- frames -----------------------------------------------------------------------------------
 
@@ -282,6 +303,8 @@ def decode_request(line: bytes) -> Request:
             return Kill(*_decode_run(frame), frame.text("reason"))
         case "forget":
             return Forget(*_decode_run(frame))
+        case "clones":
+            return ListClones()
     raise frames.FrameError("op: not an operation of this protocol")
 
 
@@ -313,6 +336,8 @@ def decode_event(line: bytes) -> Event:
             return Progress(*_decode_run(frame), *report, frame.octets_or_none("withdrawn") or b"")
         case "late":
             return _decode_late(frame)
+        case "clones":
+            return Clones(tuple(map(_decode_clone, frame.objects("clones"))))
     raise frames.FrameError("ev: not an event of this protocol")
 
 
@@ -323,6 +348,7 @@ _OPS: Mapping[type[Request], str] = {
     Query: "query",
     Kill: "kill",
     Forget: "forget",
+    ListClones: "clones",
 }
 _EVENTS: Mapping[type[Event], str] = {
     Welcome: "hello",
@@ -333,6 +359,7 @@ _EVENTS: Mapping[type[Event], str] = {
     Finished: "finished",
     Progress: "progress",
     Late: "late",
+    Clones: "clones",
 }
 _OMITTED_IF_EMPTY = frozenset(
     {
@@ -352,7 +379,7 @@ _OMITTED_IF_EMPTY = frozenset(
 )
 
 
-def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[str, object]:
+def _encode_fields(message: Request | Event | RunIdentity | RunResult | Clone) -> dict[str, object]:
     fields: dict[str, object] = {}
     for name in message.__match_args__:
         value = getattr(message, name)
@@ -362,6 +389,8 @@ def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[s
             value = frames.base64_text(value)
         elif isinstance(value, (RunIdentity, RunResult)):
             value = _encode_fields(value)
+        elif isinstance(message, Clones):
+            value = [_encode_fields(clone) for clone in value]
         fields[name] = value
     return fields
 
@@ -394,6 +423,11 @@ def _decode_late(frame: Fields) -> Late:
     after = frame.text("after"), frame.number("after_attempt")
     route = map(frame.octets_or_none, ("sender", "channel", "thread"))
     return Late(turn, _decode_result(frame.inner("result")), *after, *route)
+
+
+def _decode_clone(frame: Fields) -> Clone:
+    texts = {name: frame.text(name) for name in ("project", "path", "branch", "work")}
+    return Clone(**texts, in_use=frame.flag("in_use"))
 
 
 def _decode_result(frame: Fields) -> RunResult:

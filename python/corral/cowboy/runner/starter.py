@@ -28,11 +28,12 @@ from corral.cowboy.runner.plan import (
     agent_environment,
     run_environment,
 )
-from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunnerEvent
+from corral.cowboy.runner.protocol import Clones, PrepareRequest, Progress, RunnerEvent
 from corral.cowboy.runner.run import EchoRun, ExecRun
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordStore, RunRecord
+from corral.cowboy.runner.tasks import report_errors
 from corral.cowboy.runner.transcriber import Transcriber
 from corral.cowboy.runner.voice_run import VoiceRun
 from corral.cowboy.runner.wake import TamqRun
@@ -90,6 +91,7 @@ class Starter:
             for source, plan in plans.items()
             if isinstance(plan, AcpPlan) and channels is not None
         }
+        self._listing: asyncio.Task[None] | None = None
         self._secrets: dict[str, Secrets] = {}  # by source
         self._variables: dict[str, str] = {}  # from which they were collected
         self._transcribers = {
@@ -132,8 +134,21 @@ class Starter:
         if pool := self._pools.get(source_of(turn)):
             pool.forget_work(turn)
 
+    def send_clones(self, send: Callable[[Clones], None]) -> None:
+        """Inspect the clones in the background. Concurrent requests share one response."""
+
+        async def inspect_and_send() -> None:
+            lists = await asyncio.gather(*(pool.list_clones() for pool in self._pools.values()))
+            send(Clones(tuple(clone for listed in lists for clone in listed)))
+
+        if self._listing is None or self._listing.done():
+            self._listing = report_errors(asyncio.create_task(inspect_and_send()))
+
     async def close(self) -> None:
-        """Stop the warm ACP agents."""
+        """Stop the warm ACP agents, and any inspection of their clones."""
+        if self._listing is not None:
+            self._listing.cancel()
+            await asyncio.wait([self._listing])
         await asyncio.gather(*(pool.close() for pool in self._pools.values()))
 
     def start(

@@ -25,7 +25,6 @@ from corral.cowboy.runner.acp import (
     mcp,
     memory,
     session,
-    unanswered,
 )
 from corral.cowboy.runner.acp.allowances import Allowances
 from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
@@ -405,7 +404,7 @@ class Conversation:
         blocks = prompt_blocks(
             request, self._prompt_capabilities, self._attachments, self._plan.voice
         )
-        if not is_slash_command(request.prompt) and (note := unanswered.take_note(self._channel)):
+        if not is_slash_command(request.prompt) and (note := self.workplace.take_notes()):
             blocks.insert(0, {"type": "text", "text": note})
         if not (self._instructed or is_slash_command(request.prompt)):
             blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})

@@ -11,4 +11,5 @@ PROMPT_ENDED = register("runner.acp.prompt.ended", "the agent has finished; no r
 CHOSEN = register("runner.acp.chosen", "a model or mode is stored; no result is held")
 CLONING = register("runner.acp.cloning", "a clone has its temporary name, and no branch yet")
 CLONED = register("runner.acp.cloned", "the checkout is complete; the choice is not stored")
+HANDED_OVER = register("runner.acp.handed_over", "a clone has a new holder, who was not told")
 PROJECT_CHOSEN = register("runner.acp.project.chosen", "a project is stored; no result is held")

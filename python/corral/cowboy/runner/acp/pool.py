@@ -19,12 +19,13 @@ from corral.cowboy.runner.acp.workspaces.projects import Projects, parse_order
 from corral.cowboy.runner.acp.workspaces.provenance import Activity
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
-from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, PrepareRequest
+from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, Clone, PrepareRequest
 from corral.cowboy.runner.spool import Spool
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.tasks import report_errors
 
 BACKGROUND_SCAN_S = 2.0
+REPLACED = "a new conversation has taken over its clone"
 
 _log = logs.get("cowboy.runner")
 
@@ -56,7 +57,7 @@ class Pool:
         self._scope, self._activity = f"{agent}.{source}", activity or Activity()
         directory = channels / f"checkouts-{agent}" / source
         self._checkouts = Checkouts(plan, directory, launcher, self._is_busy, self._vacate)
-        self._projects = Projects(plan, self._checkouts)
+        self._projects = Projects(plan, self._checkouts, agent)
 
     @property
     def leaders(self) -> set[int]:
@@ -71,6 +72,8 @@ class Pool:
         """Return the refusal if the channel is occupied or no process can be freed, else None."""
         if self._is_stale_answer(request):
             return None
+        if any(other not in self._unclaimed for other in self._list_predecessors(request)):
+            return AGENT_BUSY
         conversation = self._open.get(request.session)
         if conversation is None:
             busy = len(self._open) - len(self._list_stoppable())
@@ -98,6 +101,11 @@ class Pool:
                     self.unanswered.remove(warm.question.approval_id)
                 return warm
             self.retire(warm)
+        for predecessor in self._list_predecessors(request):
+            if predecessor.question is None and predecessor.late.working:
+                self.retire(predecessor, REPLACED)
+            else:
+                self.end_question(predecessor, REPLACED)
         if _needs_agent(request):
             for oldest in self._list_evictable():
                 self.end_question(oldest, EVICTED)
@@ -192,6 +200,29 @@ class Pool:
         for conversation in list(self._open.values()):
             self.end_question(conversation, RESTARTED)
         await self.wait_for_closing()
+
+    async def list_clones(self) -> list[Clone]:
+        return await self._checkouts.list_clones()
+
+    def _list_predecessors(self, request: PrepareRequest) -> list[Conversation]:
+        """Return the other conversations that are in the clone which this request will enter."""
+        if not self.plan.projects or request.approval is not None:
+            return []
+        order = parse_order(request.prompt)
+        enters = (
+            _needs_agent(request)
+            if order.project is None
+            else self._projects.find_name(order.project)
+        )
+        channel = Channel(self._channels, request.session, self._scope)
+        location = self._projects.locate(channel, request)
+        if not (enters and location.branch):
+            return []
+        return [
+            other
+            for key, other in self._open.items()
+            if key != request.session and other.workplace.directory == location.directory
+        ]
 
     def _is_stale_answer(self, request: PrepareRequest) -> bool:
         conversation = self._open.get(request.session)

@@ -1,15 +1,25 @@
 """The directory of one conversation: its project, and the files that it may send from there."""
 
+import contextlib
 import os
 from pathlib import Path
 
+from corral.cowboy.runner.acp import unanswered
+from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
 from corral.cowboy.runner.acp.workspaces.projects import Location, Order, Projects
 from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest
+
+_KEPT = "This conversation keeps the previous one's clone of {project}, which has {work}."
+_KEPT_FOR_AGENT = (
+    "Note from the chat system: your working directory is the previous conversation's clone, "
+    "which has {work}. Do not discard that work unless the user asks you to."
+)
 
 
 class Workplace:
@@ -25,6 +35,7 @@ class Workplace:
     ) -> None:
         self.location = location or Location("", Path(plan.working_directory or channel.directory))
         self._channel, self._projects = channel, projects
+        self._holding: Holding | None = None
         channels = Path(os.path.realpath(channel.directory.parent))
         root = Path(os.path.realpath(self.directory))
         if self.location.branch or self.directory == channel.directory:
@@ -51,12 +62,28 @@ class Workplace:
         """Prepare the directory before the agent starts. Return whether that ends a session."""
         if self._projects is None:
             return False
+        if self.location.branch and self._holding is None:
+            self._holding = await self._projects.take_over(self._channel, self.location)
+            self.location = self.location._replace(branch=self._holding.branch)
+            if work := self._holding.news:
+                transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
         if note := await self._projects.prepare(self._channel, self.location):
             transcript.note(note)
         ended = self._projects.record(self._channel, self.location)
         if ended:
             transcript.add_paragraph("Started a new conversation.")
         return ended
+
+    def take_notes(self) -> str:
+        """Return what the agent must be told before its next prompt, if anything."""
+        notes = [unanswered.take_note(self._channel)]
+        if self._holding is not None and self._holding.news:
+            notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))
+            self._holding = self._holding._replace(news="")
+            lineage = Lineage(self._channel, self.location.first_session)
+            with contextlib.suppress(OSError):  # on a full disk, the next process is told again
+                lineage.write_holding(self.location.project, self._holding)
+        return "\n\n".join(filter(None, notes))
 
     def confirm_choice(self, request: PrepareRequest, order: Order, transcript: Transcript) -> None:
         if self._projects is not None and (name := self._projects.find_name(order.project)):

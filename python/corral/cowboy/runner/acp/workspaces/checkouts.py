@@ -6,8 +6,11 @@ complete.
 
 import asyncio
 import contextlib
+import glob
 import os
+import re
 import secrets
+import uuid
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -15,13 +18,18 @@ from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.errors import AgentError
-from corral.cowboy.runner.acp.workspaces.cloning import CLONED_REFS, create_clone
+from corral.cowboy.runner.acp.workspaces.cloning import create_clone
 from corral.cowboy.runner.acp.workspaces.git import CommandError, Git
+from corral.cowboy.runner.acp.workspaces.unfinished import list_work
 from corral.cowboy.runner.plan import AcpPlan
-from corral.cowboy.runner.protocol import RunOutcome
+from corral.cowboy.runner.protocol import Clone, RunOutcome
 from corral.cowboy.runner.supervision.launcher import Launcher
 
 TEMPORARY_PREFIX = ".temporary-"
+UNKNOWN_WORK = "contents that git could not inspect"
+LISTING_TIMEOUT_S = 20.0
+BRANCH_MAX_CHARS = 200
+INSPECTIONS_MAX = 4  # at a time, for a listing
 
 _log = logs.get("cowboy.runner")
 
@@ -64,6 +72,48 @@ class Checkouts:
                 raise AgentError(RunOutcome.START_FAILED, detail, str(error)) from error
         return True
 
+    def locate(self, project: str, ident: str) -> Path:
+        """`ident` is a UUID."""
+        return self.directory / f"{project}-{ident}"
+
+    def set_aside(self, checkout: Path) -> None:
+        """Free the path. The clone keeps its ignored files until its place is needed."""
+        with contextlib.suppress(FileNotFoundError):
+            checkout.rename(self.locate(_parse_project(checkout), str(uuid.uuid4())))
+
+    async def describe_work(self, checkout: Path) -> str:
+        """Return the unfinished work. It is empty only if there certainly is none."""
+        try:
+            checkout.lstat()  # noqa: ASYNC240  the runner has no threads
+        except FileNotFoundError:
+            return ""
+        try:
+            return ", ".join(await list_work(self._git, checkout))
+        except CommandError:
+            return UNKNOWN_WORK
+
+    async def list_clones(self) -> list[Clone]:
+        slots = asyncio.Semaphore(INSPECTIONS_MAX)
+        # Unlike `Path.glob`, this raises no error, which would stop the runner.
+        names = glob.glob("*", root_dir=self.directory)  # noqa: PTH207
+        checkouts = [self.directory / name for name in sorted(names)]
+        return await asyncio.gather(*(self._inspect(checkout, slots) for checkout in checkouts))
+
+    async def _inspect(self, checkout: Path, slots: asyncio.Semaphore) -> Clone:
+        work = UNKNOWN_WORK
+        branch = ""
+        with contextlib.suppress(CommandError, OSError):  # includes the timeout
+            async with asyncio.timeout(LISTING_TIMEOUT_S), slots:
+                work = await self.describe_work(checkout)
+                branch = await self._git.run_in(checkout, "branch", "--show-current")
+        return Clone(
+            _parse_project(checkout),
+            str(checkout),
+            branch[:BRANCH_MAX_CHARS],
+            work,
+            self._is_busy(checkout),
+        )
+
     def _mark_used(self, checkout: Path) -> bool:
         """Return whether the checkout exists. The least recently used one is removed first."""
         self._used.add(checkout)
@@ -91,36 +141,24 @@ class Checkouts:
         if excess > 0:
             detail = (
                 "all checkouts are in use or have uncommitted or unpushed work; "
-                "finish some in other conversations, or ask the operator to raise checkouts_max"
+                "finish some in other conversations, or ask the operator to run `corral clones` "
+                "or raise checkouts_max"
             )
             raise AgentError(RunOutcome.START_FAILED, detail, f"checkouts: {self.directory}")
 
     async def _remove_if_unused(self, checkout: Path) -> bool:
-        if self._is_busy(checkout) or await self._has_work(checkout) or self._is_busy(checkout):
+        if self._is_busy(checkout) or await self.describe_work(checkout) or self._is_busy(checkout):
             return False
         self._used.discard(checkout)
         await self._vacate(checkout)
         # A turn may have run there since the first look.
-        if await self._has_work(checkout) or checkout in self._used or self._is_busy(checkout):
+        if await self.describe_work(checkout) or checkout in self._used or self._is_busy(checkout):
             return False
-        checkout.rename(self._new_temporary_path())  # noqa: ASYNC240  atomic with the check
+        with contextlib.suppress(FileNotFoundError):  # the operator has just deleted it
+            checkout.rename(self._new_temporary_path())  # noqa: ASYNC240  atomic with the check
         _log.info("checkout_removed", path=str(checkout))
         await self._remove_leftovers()
         return True
-
-    async def _has_work(self, checkout: Path) -> bool:
-        """Whether anything in it exists nowhere else, apart from ignored files. In doubt, yes."""
-        if _has_other_trees(checkout):
-            return True
-        status = ("status", "--porcelain", "--untracked-files=normal")
-        unpushed = ("rev-list", "-1", "--all", "--not", "--remotes", f"--glob={CLONED_REFS}")
-        try:
-            return bool(
-                await self._git.run_in(checkout, *status)
-                or await self._git.run_in(checkout, *unpushed)
-            )
-        except CommandError:
-            return True
 
     async def _remove_leftovers(self) -> None:
         if leftovers := [str(path) for path in self.directory.glob(f"{TEMPORARY_PREFIX}*")]:
@@ -131,6 +169,5 @@ class Checkouts:
         return self.directory / f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}"
 
 
-def _has_other_trees(checkout: Path) -> bool:
-    """`git status` does not show all the work in linked worktrees and submodules."""
-    return any(os.path.lexists(checkout / ".git" / name) for name in ("worktrees", "modules"))
+def _parse_project(checkout: Path) -> str:
+    return re.sub(r"-[0-9a-f-]{36}\Z", "", checkout.name)

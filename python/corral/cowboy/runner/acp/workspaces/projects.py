@@ -4,6 +4,7 @@ The choice is stored for the channel, and for its chat's place, where the channe
 finds it. Agents store a session under its directory, so another project is another session.
 """
 
+import os
 import re
 from pathlib import Path
 from typing import NamedTuple
@@ -15,11 +16,18 @@ from corral.cowboy.runner.acp import crashpoints, session
 from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
+from corral.cowboy.runner.acp.workspaces.lineage import (
+    PROJECT_RECORD,
+    Holding,
+    Lineage,
+    find_first_session,
+    name_branch,
+)
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 
-RECORD = "project"
+RECORD = PROJECT_RECORD
 _COMMAND = re.compile(rb"\s*!projects?(?:\s+(\S+))?(?:\s+|\Z)", re.IGNORECASE)
 
 
@@ -37,6 +45,7 @@ class Location(NamedTuple):
     project: str
     directory: Path
     branch: str = ""
+    first_session: str = ""  # of the lineage, if the conversation has replaced another
 
 
 def parse_order(prompt: bytes) -> Order:
@@ -52,7 +61,8 @@ def parse_order(prompt: bytes) -> Order:
 class Projects:
     """The projects of one source. Methods raise `AgentError` and `OSError`, except `locate`."""
 
-    def __init__(self, plan: AcpPlan, checkouts: Checkouts) -> None:
+    def __init__(self, plan: AcpPlan, checkouts: Checkouts, agent: str = "") -> None:
+        self._agent = agent
         self._plan, self._checkouts = plan, checkouts
 
     def find_name(self, answer: str | None) -> str | None:
@@ -65,18 +75,41 @@ class Projects:
     def locate(self, channel: Channel, request: PrepareRequest) -> Location:
         """Return where this request runs."""
         order = parse_order(request.prompt)
-        name = self.find_name(order.project) or self._read_current(channel, request, order.clears)
+        first = find_first_session(self._agent, channel, request)
+        lineage = Lineage(channel, first)
+        name = self.find_name(order.project)
+        if name is None:
+            name = self._read_current(channel, request, order.clears, lineage)
         if name == DEFAULT_PROJECT:
             name = self._plan.default_project or ""
         project = self._plan.projects.get(name)
         if project is None:  # `prepare` refuses a project that is gone
             directory = None if name else self._plan.working_directory
-            return Location(name, Path(directory or channel.directory))
+            return Location(name, Path(directory or channel.directory), first_session=first)
         if project["checkout"] == "shared":
-            return Location(name, Path(project["path"]))
-        ident = channel.directory.name
-        checkout = self._checkouts.directory / f"{name}-{ident}"
-        return Location(name, checkout, f"corral/{ident[:8]}")
+            return Location(name, Path(project["path"]), first_session=first)
+        checkout = self._checkouts.locate(name, lineage.id)
+        return Location(name, checkout, lineage.read_holding(name).branch, first)
+
+    async def take_over(self, channel: Channel, location: Location) -> Holding:
+        """Hold the lineage's clone. The agent of its last holder must have stopped.
+
+        A clone without unfinished work is set aside, so that `!new` starts from the current source.
+        """
+        lineage = Lineage(channel, location.first_session)
+        holding = lineage.read_holding(location.project)
+        holder = channel.directory.name
+        if holding.holder == holder and not holding.news:
+            return holding
+        work = await self._checkouts.describe_work(location.directory)
+        if work or holding.holder == holder:
+            holding = Holding(holder, holding.branch, work)
+        else:
+            self._checkouts.set_aside(location.directory)
+            holding = Holding(holder, name_branch(channel))
+        lineage.write_holding(location.project, holding)
+        crashpoint(crashpoints.HANDED_OVER)
+        return holding
 
     async def prepare(self, channel: Channel, location: Location) -> str:
         """Make sure that the directory exists. Return a note if the session's checkout was gone."""
@@ -101,6 +134,7 @@ class Projects:
         had_session = channel.session_id() is not None
         channel.create()
         channel.clear_session()  # first: a session must never be loaded in another directory
+        Lineage(channel, location.first_session).join(location.project)
         channel.write_record(RECORD, {"name": location.project}, flush=True)
         return had_session
 
@@ -139,12 +173,22 @@ class Projects:
             paragraphs.append(f"`!project {DEFAULT_PROJECT}` leaves the project.")
         return "\n\n".join(paragraphs)
 
-    def _read_current(self, channel: Channel, request: PrepareRequest, clears: bool) -> str:
+    def _read_current(
+        self, channel: Channel, request: PrepareRequest, clears: bool, lineage: Lineage
+    ) -> str:
         if name := _read_name(channel):
             return name
         if channel.has_record("session") and not clears:  # it began outside any project
             return ""
-        return _read_name(channel.find_place(request.chat)) or DEFAULT_PROJECT
+        if name := _read_name(channel.find_place(request.chat)):
+            return name
+        # The default has changed since, or a room upgrade has changed the place.
+        name = lineage.read_latest_project()
+        if name in self._plan.projects and os.path.lexists(
+            self._checkouts.locate(name, lineage.id)
+        ):
+            return name
+        return DEFAULT_PROJECT
 
     def _list_choices(self) -> list[Choice]:
         return [

@@ -1,0 +1,69 @@
+"""The `cowboy clones` command. It never opens a clone, whose git configuration runs programs."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import click
+
+from corral.core.errors import CorralError
+from corral.cowboy.cli.common import (
+    EXIT_UNHEALTHY,
+    Output,
+    agent_argument,
+    json_option,
+    request_daemon,
+    settings_of_host,
+)
+
+TIMEOUT_S: Final = 27.0  # longer than the daemon waits for its runner
+_HEADINGS: Final = ("AGENT", "PROJECT", "BRANCH", "IN USE", "UNFINISHED WORK", "PATH")
+
+
+@click.command()
+@agent_argument(required=False)
+@json_option
+@click.pass_obj
+def clones(output: Output, agent: str | None) -> int:
+    """List project clones and their unfinished work.
+
+    Exits with 1 if an agent's daemon or runner is unavailable.
+
+    \b
+    Example:
+      cowboy clones scout
+    """
+    from concurrent.futures import ThreadPoolExecutor
+
+    names = [agent] if agent else settings_of_host().agents()
+    with ThreadPoolExecutor() as threads:
+        requests = {
+            name: threads.submit(request_daemon, name, {"op": "clones"}, TIMEOUT_S)
+            for name in names
+        }
+    found = []
+    unavailable = {}
+    for name, request in requests.items():
+        try:
+            found += [{"agent": name, **clone} for clone in request.result()["clones"]]
+        except CorralError as error:
+            unavailable[name] = str(error)
+    return print_clones(output, {"clones": found, "unavailable": unavailable})
+
+
+def print_clones(output: Output, listing: Mapping[str, Any]) -> int:
+    """Return the exit status."""
+    from corral.cowboy.cli import tables
+
+    lines = []
+    if rows := [_format_row(clone) for clone in listing["clones"]]:
+        lines.append(tables.table(_HEADINGS, rows))
+    for agent, error in listing["unavailable"].items():
+        lines.append(tables.printable(f"the clones of {agent} are not listed: {error}"))
+    output.show(listing, "\n".join(lines) or "no clones")
+    return EXIT_UNHEALTHY if listing["unavailable"] else 0
+
+
+def _format_row(clone: Mapping[str, Any]) -> list[str]:
+    in_use = "yes" if clone["in_use"] else "no"
+    work = clone["work"] or "none"
+    return [clone["agent"], clone["project"], clone["branch"] or "-", in_use, work, clone["path"]]
