@@ -173,14 +173,15 @@ rec {
   wakes =
     agent: lib.any (source: (runnerOf agent source).kind == "tamq") (lib.attrValues agent.sources);
 
-  # Whether the agent's runner clones a project.
-  clones =
+  # The projects of all of the agent's sources.
+  projects =
     agent:
-    lib.any (project: project.checkout != "shared") (
-      lib.concatMap (source: lib.attrValues (projectsOf (runnerOf agent source))) (
-        lib.attrValues agent.sources
-      )
+    lib.concatMap (source: lib.attrValues (projectsOf (runnerOf agent source))) (
+      lib.attrValues agent.sources
     );
+
+  # Whether the agent's runner clones a project.
+  clones = agent: lib.any (project: project.checkout != "shared") (projects agent);
 
   # Whether programs of the agent's user may call `cowboy post`.
   posts = agent: lib.elem true (lib.catAttrs "late_output" (lib.attrValues agent.sources));

@@ -86,7 +86,10 @@ let
         };
         projects = {
           example.shop.path = "/srv/shop";
-          note = "The agent's user must be able to read each path. A clone adds git to its `path`.";
+          note = ''
+            The agent's user must be able to read each path, and to write a shared one. A clone adds
+            git to its `path`.
+          '';
         };
         transcriber = {
           example = [ "transcribe" ];

@@ -22,7 +22,7 @@ AGENT = """#!/bin/sh
 case $(cat) in
     fail) echo 'out of credit' >&2; exit 3 ;;
     colour) printf '\\033[31m' ;;
-    *) echo "$PWD|$HOME|$KEY|$FROM_FILE|$PRIVATE$PYTHONPATH|$1" ;;
+    *) echo "$PWD|$HOME|$KEY|$FROM_FILE|$PRIVATE$SSH_AUTH_SOCK$PYTHONPATH|$1" ;;
 esac
 """
 
@@ -31,6 +31,7 @@ esac
 def test_the_agent_gets_the_users_folder_and_only_the_named_variables(reachable):
     shell = Shell(reachable)
     shell.env |= {"HOME": "/my home", "KEY": "s3cret-key", "PRIVATE": "leak"}
+    shell.env["SSH_AUTH_SOCK"] = str(reachable / "ssh-agent")
     (reachable / "agent").write_text(AGENT)
     (reachable / "agent").chmod(0o700)
     (reachable / "vars").write_text("FROM_FILE=a b\n")

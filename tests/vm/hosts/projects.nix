@@ -1,22 +1,43 @@
-# An ACP agent whose conversations clone a repository that another user owns.
+# An ACP agent whose projects belong to ann. Both are in the group dev, and eve is not.
 { pkgs, ... }:
 {
   services.cowboy = {
     enable = true;
+    agents.scout.credentials.git-token = "/etc/git-token";
     agents.scout.sources.a2a.runner = {
       kind = "acp";
       command = [
         "${pkgs.python3}/bin/python3"
         "-IS"
-        "${../../harness/agents/irregular_acp_agent.py}"
-        "/tmp"
-        "resume"
+        "${../../unit/cowboy/runner/turns/stub_agent.py}"
       ];
-      projects.shop.path = "/srv/shop";
-      projects.private.path = "/srv/private";
+      environment.GIT_CONFIG_GLOBAL = "${pkgs.writeText "scout-gitconfig" ''
+        [credential "https://example.org"]
+        username = scout
+        helper = "!f() { echo password=$(cat $CREDENTIALS_DIRECTORY/git-token); }; f"
+      ''}";
+      projects = {
+        shop.path = "/srv/shop";
+        private.path = "/srv/private";
+        team.path = "/srv/team";
+        bare.path = "/srv/bare #1.git/";
+        plain.path = "/srv/plain";
+        wiki = {
+          path = "/srv/wiki";
+          checkout = "shared";
+        };
+      };
     };
   };
 
+  users.users.ann.isNormalUser = true;
+  users.users.eve.isNormalUser = true;
+  users.groups.dev.members = [
+    "ann"
+    "scout"
+  ];
+
+  environment.etc.git-token.text = "dummy-token-0123456789";
   environment.systemPackages = [ pkgs.git ];
   networking.hostName = "machine";
   system.stateVersion = "26.05";

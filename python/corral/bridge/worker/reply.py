@@ -23,6 +23,7 @@ from corral.bridge.worker.send_event import (
     request_once,
 )
 from corral.core.crashpoints import crashpoint
+from corral.core.wire.a2a import NOTHING_RAN
 
 NOTIFY_AFTER_S = 10.0
 RETRY_OFFER = f"Part of the work may have run. {HOW_TO_RETRY}"
@@ -133,6 +134,9 @@ def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
     if job.held and reason in RETRYABLE:
         return NOTICES[reason].removesuffix(HOW_TO_RETRY)
     offer = RETRY_OFFER if job.retryable and job.has_event else ""
+    first_line = (job.result or "").partition("\n")[0]  # of a notice, it is the server's own
+    if offer and reason is Reason.RUN_FAILED and first_line.endswith(NOTHING_RAN):
+        offer = HOW_TO_RETRY
     if reason not in REASONS_WITH_TEXT or not (job.result or offer or reason is Reason.ANSWERED):
         return None
     text = job.result or (NOTICES[reason] if reason is Reason.RUN_FAILED else "")

@@ -28,6 +28,7 @@ SHARED_FILES_PARAMETER: Final = "sharedFiles"  # one conversation can read the o
 IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metadata
 # In a failed task's status message, `{"outcome": …}`: its text is the server's, not the agent's.
 NOTICE_KEY: Final = "urn:corral:a2a:notice:1"
+NOTHING_RAN: Final = "Nothing ran this time."  # ends a notice's first line, if that is certain
 INTERRUPTED_OUTCOMES: Final = ("interrupted", "poisoned")  # the agent may have done any part
 # In a task's metadata: `{"amount": …}`, and `"pending": true` while an ended task may add more.
 WORK_ENDING: Final = "There may be more."  # ends the line of a notice that lists what was done

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from corral.core import logs
+from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.decisions import CLOSED
 from corral.cowboy import attachments, late
 from corral.cowboy.domain import (
@@ -89,6 +90,8 @@ def _format_content(turn: Turn) -> bytes | str:
         notice += f" ({turn.detail})"
     if turn.outcome in NOT_RUN_OUTCOMES and has_earlier_run(turn.starts, turn.started_at_ms):
         notice += f"\n\n{RAN_EARLIER}"
+    elif turn.outcome is Outcome.START_FAILED:
+        notice += f" {NOTHING_RAN}"
     notice += _format_work(turn)
     if heard:
         notice += "\n\n" + heard.decode(errors="replace")

@@ -14,8 +14,11 @@ from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.cowboy.runner.acp import mcp
+from corral.cowboy.runner.acp.workspaces.rights import find_denial
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.plan import AcpPlan, ExecPlan, Plan, build_search_path
+
+ACCESS_HINT = "check its owner, group, mode and mount, and those of the directories above it"
 
 
 def find_missing(plans: Iterable[Plan], inheritance: Inheritance) -> list[Finding]:
@@ -41,6 +44,8 @@ def is_repository(directory: Path) -> bool:
 
 def find_project_problem(project: Mapping[str, str]) -> str | None:
     path = project["path"]
+    if denial := find_denial(project):
+        return f"{denial.path} {denial.problem} by the agent's user"
     if not os.path.isdir(path):  # noqa: PTH112  never raises
         return f"{path} is not a directory"
     if not is_usable_folder(path):
@@ -78,7 +83,8 @@ def _list_programs(plan: ExecPlan | AcpPlan) -> Iterator[str]:
 def _check_projects_and_secrets(plan: AcpPlan) -> Iterator[Finding]:
     for name, project in plan.projects.items():
         if problem := find_project_problem(project):
-            yield _describe_fault(f"project {name}", problem)
+            hint = ACCESS_HINT if find_denial(project) else ""
+            yield _describe_fault(f"project {name}", problem, hint)
     for path in mcp.list_secret_files(plan):
         try:
             files.read_secret(path)

@@ -8,7 +8,8 @@ from typing import Any
 
 from corral.core.errors import ConfigError, UsageError
 from corral.core.system.mounts import is_usable_folder
-from corral.cowboy.runner.prerequisites import find_project_problem, is_repository
+from corral.cowboy.runner.acp.workspaces.rights import find_denial
+from corral.cowboy.runner.prerequisites import ACCESS_HINT, find_project_problem, is_repository
 
 
 def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict[str, str]]:
@@ -32,7 +33,9 @@ def check(projects: Mapping[str, Mapping[str, Any]], search_path: str | None) ->
         is_cloned = project.get("checkout") != "shared"
         if problem := find_project_problem(project):
             hint = "restore it, or correct its path"
-            if is_usable_folder(project["path"]):
+            if find_denial(project):
+                hint = ACCESS_HINT
+            elif is_usable_folder(project["path"]):
                 hint = 'name the top of a repository, or set checkout = "shared"'
             raise ConfigError(f"project {name}: {problem}", hint=hint)
         if is_cloned and shutil.which("git", path=search_path) is None:

@@ -115,12 +115,20 @@ async def test_a_failed_run_can_be_retried_once_and_a_finished_one_never(bridge,
     assert await ask("!retry") == "build"
     assert "nothing to retry" in await ask("!retry")
 
+    not_run = "The agent could not be started. Nothing ran this time."
+    bridge.script["start"] = ("TASK_STATE_FAILED", not_run, "start_failed")
+    assert await ask("start") == f"{not_run}\n\nSend !retry to run it again."
+    bridge.script["start"] = ("TASK_STATE_FAILED", f"{CAUSE}\n\n{not_run}", "exit_nonzero")
+    assert "may have run" in await ask("!retry")
+    del bridge.script["start"]
+    assert await ask("!retry") == "start"
+
     bridge.script["test"] = FAILURE
     bridge.script["dump"] = ("TASK_STATE_FAILED", "Too large.", "reply_too_large")
     await ask("test")
     assert await ask("dump") == "Too large."
     assert "nothing to retry" in await ask("!retry")
-    assert bridge.prompts() == ["build", "build", "test", "dump"]
+    assert bridge.prompts() == ["build", "build", "start", "start", "start", "test", "dump"]
 
 
 @pytest.mark.parametrize("encrypted", [False, True])

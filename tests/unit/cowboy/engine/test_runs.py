@@ -80,6 +80,8 @@ def test_every_outcome_of_a_run(outcome: RunOutcome) -> None:
     assert turn.slot is (Slot.REPLY if replies else Slot.NOTICE)
     world.finish()
     words = "words" if replies else f"{NOTICES[Outcome(outcome.value)]} (exit status 3)"
+    if outcome == "start_failed":
+        words += " Nothing ran this time."
     if outcome == "approval_expired":
         words = CLOSED.format(reason="exit status 3")
     if outcome in {"agent_error", "exit_nonzero", "limit_exceeded", "timeout"}:
@@ -131,7 +133,7 @@ def test_the_runner_refuses_a_turn() -> None:
     world.talk()
     assert world.turn(entry).outcome is Outcome.START_FAILED
     world.finish()
-    told = f"{NOTICES[Outcome.START_FAILED]} (no_such_program)"
+    told = f"{NOTICES[Outcome.START_FAILED]} (no_such_program) Nothing ran this time."
     assert world.answers(entry) == [(Outcome.START_FAILED, told)]
 
 
@@ -362,6 +364,7 @@ def test_a_resumed_turn_that_cannot_start_does_not_deny_its_first_run() -> None:
     ((outcome, text),) = world.answers(entry)
     assert outcome == Outcome.START_FAILED
     assert "may have done part of the work" in text
+    assert "Nothing ran" not in text
 
 
 def test_crashes_of_the_daemon_spend_no_start() -> None:

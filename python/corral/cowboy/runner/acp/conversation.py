@@ -149,7 +149,7 @@ class Conversation:
         self._mcp_servers: list[dict[str, object]] = []
         self._mcp_capabilities: dict[str, Any] = {}
         self._mcp_missing: list[str] = []
-        self._directory_id: tuple[int, int] | None = None  # when the process started
+        self._directory_id: tuple[int, int, bool] | None = None  # when the process started
         self._variables = dict(plan.environment)
         self.schedules = ScheduleTool(channel)
         self._settings = SessionSettings(plan, channel, self._call_in_session)
@@ -164,7 +164,7 @@ class Conversation:
 
     def is_outdated(self) -> bool:
         """Whether a new process would get another directory, other variables or more servers."""
-        if self._directory_id != self._identify_directory():
+        if self._directory_id != self.workplace.identify_directory():
             return True
         if self.late.working or self.undelivered:  # the rest is not worth losing work
             return False
@@ -172,14 +172,6 @@ class Conversation:
             return True
         capabilities = self._mcp_capabilities
         return any(mcp.is_available(self._plan, name, capabilities) for name in self._mcp_missing)
-
-    def _identify_directory(self) -> tuple[int, int] | None:
-        """A process stays in its directory when that is renamed, deleted or mounted over."""
-        try:
-            status = self._cwd.stat()
-        except OSError:
-            return None
-        return status.st_dev, status.st_ino
 
     def take_cost_micros(self) -> int:
         return self._settings.take_cost_micros()
@@ -296,7 +288,8 @@ class Conversation:
         except ConnectionError:
             self.result = AgentError(RunOutcome.EXIT_NONZERO)
         except OSError as error:
-            self.result = AgentError(RunOutcome.START_FAILED, error.strerror or "", str(error))
+            outcome = RunOutcome.AGENT_ERROR if self._prompting else RunOutcome.START_FAILED
+            self.result = AgentError(outcome, error.strerror or "", str(error))
         finally:
             self._end_prompt()
             self.changed.set()
@@ -449,7 +442,7 @@ class Conversation:
         self._channel.create()
         if not is_usable_folder(self._cwd):
             raise AgentError(RunOutcome.START_FAILED, FOLDER_MISSING)
-        self._directory_id = self._identify_directory()
+        self._directory_id = self.workplace.identify_directory()
         self.workplace.provenance.restore()
         self._settings.restore_usage()
         token = secrets.token_hex(16)
@@ -461,7 +454,8 @@ class Conversation:
         logins.configure_codex(plan.command, environment, self._channel.directory.parent)
         environment[b"PWD"] = bytes(self._cwd)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
-        launched = self._launcher.launch(record, self._plan.command, environment, self._cwd)
+        with self.workplace.share_new_files():
+            launched = self._launcher.launch(record, self._plan.command, environment, self._cwd)
         self._record = launched.record
         self.process = AgentProcess(launched, self._launcher.store, lambda: self._on_exit(self))
         writer, reader = await self.process.start()

@@ -7,6 +7,7 @@ from pathlib import Path
 from corral.cowboy.runner.acp import unanswered
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
 from corral.cowboy.runner.acp.workspaces.projects import Location, Order, Projects
 from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
@@ -36,6 +37,7 @@ class Workplace:
         self.location = location or Location("", Path(plan.working_directory or channel.directory))
         self._channel, self._projects = channel, projects
         self._holding: Holding | None = None
+        self._project = plan.projects.get(self.location.project)
         channels = Path(os.path.realpath(channel.directory.parent))
         root = Path(os.path.realpath(self.directory))
         if self.location.branch or self.directory == channel.directory:
@@ -49,6 +51,17 @@ class Workplace:
     @property
     def directory(self) -> Path:
         return self.location.directory
+
+    def identify_directory(self) -> tuple[int, int, bool] | None:
+        """A process stays in its directory when that is renamed, mounted over or made read-only."""
+        try:
+            status = self.directory.stat()
+        except OSError:
+            return None
+        return status.st_dev, status.st_ino, os.access(self.directory, os.R_OK | os.W_OK | os.X_OK)
+
+    def share_new_files(self) -> contextlib.AbstractContextManager[None]:
+        return rights.share_new_files(self._project)
 
     def list_projects(self, order: Order) -> str | None:
         """Return the reply to a `!project` that chooses none, or None for any other prompt."""

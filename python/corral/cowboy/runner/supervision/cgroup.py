@@ -74,7 +74,7 @@ class CgroupRoot:
     def create(self, token: str) -> Path:
         """Create an empty cgroup. Raises `OSError`."""
         path = self._directory / f"{self._prefix}{token}"
-        path.mkdir()
+        path.mkdir(0o755)
         return path
 
     def existing(self) -> list[Path]:

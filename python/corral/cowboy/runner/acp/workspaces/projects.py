@@ -23,6 +23,7 @@ from corral.cowboy.runner.acp.workspaces.lineage import (
     find_first_session,
     name_branch,
 )
+from corral.cowboy.runner.acp.workspaces.rights import find_denial
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
@@ -116,6 +117,10 @@ class Projects:
         if not location.project:
             return ""
         project = self._plan.projects.get(location.project)
+        has_clone = location.branch and is_usable_folder(location.directory)
+        if project and not has_clone and (denial := find_denial(project)):
+            detail = f"the project {location.project} {denial.problem}; ask the operator"
+            raise AgentError(RunOutcome.START_FAILED, detail, f"{denial.path} {denial.problem}")
         is_missing = not (location.branch or is_usable_folder(location.directory))
         if project is None or is_missing:
             detail = f"the project {location.project} is not available; choose one with !project"

@@ -1,0 +1,103 @@
+"""Check the agent's access to a project, and share its new files with the project's group."""
+
+import contextlib
+import os
+import pwd
+import stat
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+# The check is frequent, so it leaves out single loose objects.
+_REPOSITORY_PARTS = (
+    "HEAD", "config", "packed-refs", "refs", "refs/*", "refs/heads/*",
+    "objects", "objects/??", "objects/pack", "objects/pack/pack-*",
+)  # fmt: skip
+
+
+class Denial(NamedTuple):
+    path: Path
+    problem: Literal["cannot be read", "cannot be written"]
+
+
+def find_denial(project: Mapping[str, str]) -> Denial | None:
+    """Return what this user may not do in a project. A clone's source need not be writable."""
+    top = Path(project["path"])
+    is_shared = project.get("checkout") == "shared"
+    for path in [top] if is_shared else _list_repository(top):
+        if _is_unreadable(path):
+            return Denial(path, "cannot be read")
+    if is_shared and os.access(top, os.X_OK) and not os.access(top, os.W_OK):
+        return Denial(top, "cannot be written")
+    return None
+
+
+@contextlib.contextmanager
+def share_new_files(project: Mapping[str, str] | None) -> Iterator[None]:
+    """Set the umask for a process that is forked in this block, which must not await."""
+    shared = 0 if project is None else _find_shared_bits(project)
+    before = os.umask(0o077)
+    os.umask(before & ~shared)
+    try:
+        yield
+    finally:
+        os.umask(before)
+
+
+def _find_shared_bits(project: Mapping[str, str]) -> int:
+    """Return the permissions that new files need, so that the project's people can use them."""
+    top = Path(project["path"])
+    try:
+        status = (top if project["checkout"] == "shared" else _find_git_directory(top)).stat()
+    except OSError:
+        return 0
+    inherits_group = status.st_mode & stat.S_ISGID
+    is_own = status.st_uid == os.getuid()
+    if not status.st_mode & stat.S_IWGRP or (is_own and not inherits_group):
+        return 0
+    if inherits_group and (is_own or _is_owner_in_group(status)):
+        return status.st_mode & 0o075
+    return 0o075  # to the new files, the project's owner is one of the others
+
+
+def _is_owner_in_group(status: os.stat_result) -> bool:
+    try:
+        owner = pwd.getpwuid(status.st_uid)
+    except KeyError:
+        return False
+    return owner.pw_uid == 0 or status.st_gid in os.getgrouplist(owner.pw_name, owner.pw_gid)
+
+
+def _list_repository(top: Path) -> Iterator[Path]:
+    yield top
+    yield top / ".git"
+    with contextlib.suppress(OSError):
+        directory = _find_git_directory(top)
+        yield directory
+        for pattern in _REPOSITORY_PARTS:
+            yield from directory.glob(pattern)
+
+
+def _find_git_directory(top: Path) -> Path:
+    """Return the directory with the objects. In a linked worktree, two files lead there."""
+    directory = top / ".git"
+    if not directory.is_file():
+        return directory if directory.exists() else top
+    directory = top / _read_path(directory).removeprefix("gitdir: ")
+    if os.path.isfile(directory / "commondir"):  # noqa: PTH113  never raises
+        directory /= _read_path(directory / "commondir")
+    return Path(os.path.realpath(directory))
+
+
+def _read_path(file: Path) -> str:
+    with file.open("rb") as opened:
+        return os.fsdecode(opened.readline(4096).partition(b"\0")[0].strip())
+
+
+def _is_unreadable(path: Path) -> bool:
+    """A missing file is not unreadable: git may have just removed it."""
+    try:
+        needed = os.R_OK | os.X_OK if path.is_dir() else os.R_OK
+        return not os.access(path, needed) and path.exists()
+    except OSError as error:
+        return isinstance(error, PermissionError)

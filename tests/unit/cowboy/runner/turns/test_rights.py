@@ -1,0 +1,94 @@
+"""A project without access is named and runs nothing. Only a group's project widens the umask."""
+
+import contextlib
+import os
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from corral.core.errors import ConfigError
+from corral.cowboy.runner.acp.workspaces.rights import share_new_files
+from corral.cowboy.runner.prerequisites import find_project_problem
+from corral.local.stack import projects
+
+
+@pytest.fixture
+def top():
+    """Has a repository and its linked worktree. Unlike `tmp_path`, every user can reach it."""
+    before = os.umask(0o022)
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        top = Path(name)
+        top.chmod(0o755)
+        for folder in ("shop/.git/objects/ab", "shop/.git/worktrees/linked", "linked"):
+            (top / folder).mkdir(parents=True)
+        (top / "shop/.git/HEAD").touch()
+        (top / "shop/.git/worktrees/linked/commondir").write_text("../..\n")
+        (top / "linked/.git").write_text("gitdir: ../shop/.git/worktrees/linked\n")
+        os.umask(0o077)
+        yield top
+    os.umask(before)
+
+
+@contextlib.contextmanager
+def without_root():
+    """`os.access` answers for the real user."""
+    before = os.getuid()
+    os.setresuid(before or 65534, -1, -1)
+    try:
+        yield
+    finally:
+        os.setresuid(before, -1, -1)
+
+
+@pytest.mark.parametrize(
+    ("path", "checkout", "changed", "mode", "problem"),
+    [
+        ("shop", "shared", "shop", 0o555, "shop cannot be written"),
+        ("shop", "shared", "shop", 0o333, "shop cannot be read"),
+        ("shop", "clone", ".", 0, "shop cannot be read"),
+        ("shop", "clone", "shop/.git", 0, "shop/.git cannot be read"),
+        ("shop/.git", "clone", "shop/.git/HEAD", 0, "HEAD cannot be read"),
+        ("linked", "clone", "shop/.git/objects/ab", 0, "objects/ab cannot be read"),
+    ],
+)
+def test_the_path_without_access_is_named(top, path, checkout, changed, mode, problem):
+    project = {"path": str(top / path), "checkout": checkout}
+    (top / "shop").chmod(0o777 if checkout == "shared" else 0o555)
+    with without_root():
+        assert find_project_problem(project) is None
+        (top / changed).chmod(mode)
+        with pytest.raises(ConfigError, match=problem) as caught:
+            projects.check({"shop": project}, None)
+    assert "owner, group, mode" in caught.value.hint
+
+
+@pytest.mark.parametrize(
+    ("checkout", "mode", "umask"),
+    [
+        ("shared", 0o2770, 0o007),
+        ("shared", 0o2777, 0o002),
+        ("shared", 0o2755, 0o077),
+        ("shared", 0o775, 0o077),
+        ("clone", 0o2775, 0o077),  # its .git is not the group's
+    ],
+)
+def test_the_umask_follows_the_project(top, checkout, mode, umask):
+    (top / "shop").chmod(mode)
+    with share_new_files({"path": str(top / "shop"), "checkout": checkout}):
+        assert os.umask(0) == umask
+    assert os.umask(0o077) == 0o077
+
+
+async def test_a_warm_agent_shares_its_files_and_stops_without_access(runner, top):
+    (top / "shop").chmod(0o2775)
+    shop = {"path": str(top / "shop"), "checkout": "shared"}
+    await runner.start(projects={"shop": shop}, default_project="shop")
+    assert await runner.say("sh touch new; stat -c %a new") == "664"
+    assert not any(path.stat().st_mode & 0o077 for path in runner.channels.rglob("*"))
+    (top / "shop").chmod(0o555)
+    with without_root():
+        result = await runner.run("hello")
+        assert "project shop" in runner.list_missing()
+    assert result.outcome == "start_failed"
+    assert "shop cannot be written" in result.detail
