@@ -51,7 +51,7 @@ async def test_git_is_stopped_halfway_through_a_clone(tmp_path, end):
     write_script(
         tmp_path / "bin/git",
         f'[[ $1 != clone || -e {pids} ]] && exec {real} "$@"',
-        f'{real} "$@" && rm "${{@: -1}}/report.md"',
+        f'{real} "$@" && rm "${{@: -1}}/HEAD"',
         f"tail -f /dev/null & echo $! > {pids}; wait",
     )
     runner = scripted(

@@ -210,6 +210,20 @@ async def test_two_conversations_change_one_file_in_their_own_clones(lab, start,
     assert git(source, "status", "--porcelain") == ""
 
 
+@pytest.mark.parametrize("agent", ["claude", "claude-node22"])
+async def test_claude_obeys_the_sources_local_rules_in_a_clone(lab, start, agent):
+    source = lab.root / f"guarded-{agent}"
+    project = create_repository(source, relative="hidden", absolute="hidden", other="visible")
+    rules = {"deny": ["Read(./relative.md)", f"Read(/{source}/absolute.md)"], "allow": ["Bash"]}
+    write(source / ".claude/settings.local.json", {"permissions": rules})
+    house, _ = await start(agent, projects={"shop": project}, default_project="shop")
+    chat = Chat(house)
+    assert b"visible" in (await chat.say(read_file(agent, "other.md"))).content
+    for name in ("relative.md", "absolute.md"):
+        assert b"denied" in (await chat.say(read_file(agent, name))).content
+    assert b"tool:\n\n```\nrm other.md" in (await chat.say("RUN{{rm other.md}}")).content
+
+
 async def test_simultaneous_conversations_share_a_new_opencode_database(lab, start):
     data = lab.root / "new-opencode-data"
     house, _ = await start("opencode", variables={"XDG_DATA_HOME": str(data)})

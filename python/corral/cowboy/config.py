@@ -220,6 +220,17 @@ class Project(_Model):
         "work in `path`.",
     )
     description: Text = Field(default="", description="Shown in the list of projects.")
+    base_branch: Text = Field(
+        default="",
+        description="Where clones start, such as `main` or `origin/main`; empty for the "
+        "repository's current commit.",
+    )
+
+    @model_validator(mode="after")
+    def _check_base_branch(self) -> Self:
+        if self.base_branch and self.checkout == "shared":
+            raise KeyPathError(("base_branch",), 'needs checkout = "clone"')
+        return self
 
 
 class AcpRunner(_Model):

@@ -92,7 +92,7 @@ async def test_another_project_is_another_session_and_the_same_one_is_not(house,
 async def test_the_next_conversation_of_a_place_keeps_its_project(house):
     before, after = Chat(house, place="room"), Chat(house, place="room")
     await before.say("!project shop write report.md private")
-    assert (await after.say("sh cat report.md")).content == b"old"
+    assert (await after.say("sh cat report.md")).content.endswith(b"\n\nold")
     assert b"in no project" in (await Chat(house, place="other room").say("!project")).content
 
 
@@ -112,7 +112,7 @@ async def test_changed_settings_never_move_a_session(tmp_path):
         runner = scripted(tmp_path, projects={"blog": blog}, default_project="blog")
         await replace_runner(house, runner)
         assert await read_directory(outside) == directory
-        assert (await Chat(house).say("sh cat name.md")).content == b"blog"
+        assert (await Chat(house).say("sh cat name.md")).content.endswith(b"\n\nblog")
         for chat in (inside, Chat(house, place="room")):
             refused = await chat.say("sh pwd")
             assert refused.outcome == "start_failed"
@@ -157,7 +157,7 @@ async def test_a_checkout_without_work_makes_room_and_comes_back_on_its_branch(t
         question = await first.say("run deploy")
         assert (await second.say("hello")).outcome == "start_failed"  # it is in use
         await first.answer(question, "no")
-        assert (await second.say("sh cat report.md")).content == b"old"
+        assert (await second.say("sh cat report.md")).content.endswith(b"\n\nold")
         assert len(list(directory.parent.glob("[!.]*"))) == 1
         assert not list(directory.parent.glob(".temporary*"))
         reply = await first.say("sh cat report.md")
@@ -175,7 +175,7 @@ async def test_a_repository_of_another_user_is_cloned(tmp_path):
     async with house_with(scripted(tmp_path, projects=projects, default_project="shop")) as house:
         await house.start()
         reply = await Chat(house).say("sh git remote get-url origin")
-        assert reply.content.decode() == str(tmp_path / "upstream.git"), house.log(RUNNER)
+        assert reply.content.decode().endswith(f"\n{tmp_path}/upstream.git"), house.log(RUNNER)
 
 
 async def test_an_empty_repository_is_cloned(tmp_path):
@@ -184,4 +184,4 @@ async def test_an_empty_repository_is_cloned(tmp_path):
     async with house_with(scripted(tmp_path, projects=projects, default_project="shop")) as house:
         await house.start()
         reply = await Chat(house).say("sh git branch --show-current")
-        assert reply.content.startswith(b"corral/")
+        assert b"has no commits.)\n\ncorral/" in reply.content

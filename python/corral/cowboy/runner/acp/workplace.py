@@ -9,7 +9,12 @@ from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.content import Transcript
 from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
-from corral.cowboy.runner.acp.workspaces.projects import Location, Order, Projects
+from corral.cowboy.runner.acp.workspaces.projects import (
+    DESCRIPTION_RECORD,
+    Location,
+    Order,
+    Projects,
+)
 from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import Channel
@@ -37,6 +42,7 @@ class Workplace:
         self.location = location or Location("", Path(plan.working_directory or channel.directory))
         self._channel, self._projects = channel, projects
         self._holding: Holding | None = None
+        self._described_in: Transcript | None = None
         self._project = plan.projects.get(self.location.project)
         channels = Path(os.path.realpath(channel.directory.parent))
         root = Path(os.path.realpath(self.directory))
@@ -80,7 +86,12 @@ class Workplace:
             self.location = self.location._replace(branch=self._holding.branch)
             if work := self._holding.news:
                 transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
-        if note := await self._projects.prepare(self._channel, self.location):
+        note = await self._projects.prepare(self._channel, self.location)
+        description = self._channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
+        if description and self._described_in is not transcript:
+            transcript.add_remark(f"({description})")
+            self._described_in = transcript
+        if note:
             transcript.note(note)
         ended = self._projects.record(self._channel, self.location)
         if ended:
@@ -89,6 +100,7 @@ class Workplace:
 
     def take_notes(self) -> str:
         """Return what the agent must be told before its next prompt, if anything."""
+        self._clear_description()
         notes = [unanswered.take_note(self._channel)]
         if self._holding is not None and self._holding.news:
             notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))
@@ -102,3 +114,11 @@ class Workplace:
         if self._projects is not None and (name := self._projects.find_name(order.project)):
             self._projects.record_choice(self._channel, request, name)
             transcript.add_remark(self._projects.describe_location(self.location))
+            if not order.text:
+                self._clear_description()
+
+    def _clear_description(self) -> None:
+        if self._described_in is not None:
+            self._described_in = None
+            with contextlib.suppress(OSError):  # on a full disk, it is repeated
+                self._channel.write_record(DESCRIPTION_RECORD, {}, flush=False)

@@ -40,7 +40,7 @@ async def source(runner, tmp_path):
 @pytest.fixture
 async def clone(runner, source):
     """The first conversation's clone."""
-    directory = Path(await runner.say("show cwd"))
+    directory = Path((await runner.say("show cwd")).splitlines()[-1])
     assert directory != source
     return directory
 
@@ -72,7 +72,8 @@ async def test_work_that_the_agent_saves_at_its_exit_is_kept(runner, clone):
 async def test_a_clone_whose_work_is_pushed_makes_room(runner, clone, source):
     assert {path.stat().st_nlink for path in clone.glob(".git/objects/??/*")} == {1}
     await runner.say(f"sh {COMMIT} && git push -q origin HEAD")
-    assert Path(await runner.say("show cwd", session="second")) not in (clone, source)
+    reply = await runner.say("show cwd", session="second")
+    assert Path(reply.splitlines()[-1]) not in (clone, source)
     assert not clone.exists()
 
 

@@ -18,8 +18,9 @@ from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.errors import AgentError
-from corral.cowboy.runner.acp.workspaces.cloning import create_clone
+from corral.cowboy.runner.acp.workspaces.cloning import CloneRequest, SourceError, create_clone
 from corral.cowboy.runner.acp.workspaces.git import CommandError, Git
+from corral.cowboy.runner.acp.workspaces.pushed_branches import record_pushed_branch
 from corral.cowboy.runner.acp.workspaces.unfinished import list_work
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import Clone, RunOutcome
@@ -57,20 +58,21 @@ class Checkouts:
         self._lock = asyncio.Lock()
         self._used: set[Path] = set()  # since the current search for room began
 
-    async def provide(self, checkout: Path, source: str, branch: str) -> bool:
-        """Clone unless the checkout exists, and return whether it is new. Raises `AgentError`."""
-        if self._mark_used(checkout):
-            return False
+    async def provide(self, request: CloneRequest) -> str:
+        """Clone unless the checkout exists, and describe a new one. Raises `AgentError`."""
+        if self._mark_used(request.checkout):
+            return ""
         async with self._lock:
             try:
                 await self._remove_leftovers()
                 await self._make_room()
-                await self._clone(source, checkout, branch)
+                return await self._clone(request)
             except CommandError as error:
                 await self._remove_leftovers()
                 detail = "the project could not be cloned; ask the operator, who can see the cause"
+                if isinstance(error, SourceError):
+                    detail = f"the project could not be cloned: {error.reason}; ask the operator"
                 raise AgentError(RunOutcome.START_FAILED, detail, str(error)) from error
-        return True
 
     def locate(self, project: str, ident: str) -> Path:
         """`ident` is a UUID."""
@@ -123,14 +125,15 @@ class Checkouts:
             return False
         return True
 
-    async def _clone(self, source: str, checkout: Path, branch: str) -> None:
+    async def _clone(self, request: CloneRequest) -> str:
         partial = self._new_temporary_path()
-        await create_clone(self._git, {"path": source}, partial, branch)
+        description = await create_clone(self._git, request, partial)
         with contextlib.suppress(CommandError):  # after a power cut, files must not look edited
             await self._git.run("sync", "-f", str(partial))
-        partial.rename(checkout)
-        _log.info("checkout_created", path=str(checkout))
+        partial.rename(request.checkout)
+        _log.info("checkout_created", path=str(request.checkout))
         crashpoint(crashpoints.CLONED)
+        return description
 
     async def _make_room(self) -> None:
         checkouts = sorted(self.directory.glob("[!.]*"), key=lambda path: path.lstat().st_mtime_ns)
@@ -151,6 +154,7 @@ class Checkouts:
             return False
         self._used.discard(checkout)
         await self._vacate(checkout)
+        await record_pushed_branch(self._git, checkout)
         # A turn may have run there since the first look.
         if await self.describe_work(checkout) or checkout in self._used or self._is_busy(checkout):
             return False

@@ -1,58 +1,349 @@
-"""Make a conversation's clone of a project."""
+"""Make a conversation's clone of a project, and describe how it differs from the source."""
 
-import contextlib
+import asyncio
 import os
 import re
-from collections.abc import Mapping
+import shutil
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
-from corral.cowboy.runner.acp.workspaces.git import CommandError, Git
-from corral.cowboy.runner.directories import write_durably
+from corral.cowboy.runner.acp.choices import escape
+from corral.cowboy.runner.acp.workspaces import git_settings
+from corral.cowboy.runner.acp.workspaces.git import NO_HOOKS, CommandError, Git
+from corral.cowboy.runner.acp.workspaces.git_settings import Setting
+from corral.cowboy.runner.acp.workspaces.pushed_branches import (
+    BRANCH_KEY,
+    CLONED_REFS,
+    read_pushed_branch,
+)
+from corral.cowboy.runner.acp.workspaces.repository import (
+    Repository,
+    list_uncommitted,
+    read_repository,
+)
+from corral.cowboy.runner.acp.workspaces.safeguards import Safeguards, append
 
-CLONED_REFS = "refs/corral/cloned"  # what the source had; no commit in there is the agent's work
-
-
-async def create_clone(git: Git, project: Mapping[str, str], partial: Path, branch: str) -> None:
-    """Clone into the new directory `partial`. Raises `CommandError` and `OSError`."""
-    source = project["path"]
-    trust = _write_trust(git, source, partial.parent)
-    clone = ("git", "clone", "--quiet", "--no-hardlinks", "--origin=origin", "--")
-    await git.run(*clone, source, str(partial), variables=trust)
-    crashpoint(crashpoints.CLONING)
-    with contextlib.suppress(CommandError):  # an empty repository has nothing to fetch
-        refspecs = f"+refs/*:{CLONED_REFS}/*", f"+HEAD:{CLONED_REFS}/HEAD"
-        await git.run_in(partial, "fetch", "--quiet", "--no-tags", ".", *refspecs)
-    # An earlier checkout of this conversation may have pushed its branch to the source.
-    pushed = await git.run_in(partial, "for-each-ref", f"refs/remotes/origin/{branch}")
-    start = [f"origin/{branch}"] if pushed else []
-    await git.run_in(partial, "checkout", "--quiet", "-B", branch, *start, "--")
-    if remote := await _find_remote(git, source, trust):
-        await git.run_in(partial, "remote", "set-url", "--", "origin", remote)
-
-
-def _write_trust(git: Git, source: str, directory: Path) -> dict[str, str]:
-    """Trust this one repository, whoever owns it. `git -c` would not reach git's children."""
-    real = os.path.realpath(source)
-    system = git.environment.get("GIT_CONFIG_SYSTEM", "/etc/gitconfig")
-    trusted = (
-        f"directory = {_quote(path + end)}" for path in (source, real) for end in ("", "/.git")
-    )
-    lines = ["[include]", f"path = {_quote(system)}", "[safe]", *trusted, ""]
-    file = directory / ".gitconfig"
-    write_durably(file, os.fsencode("\n".join(lines)))
-    return {"GIT_CONFIG_SYSTEM": str(file)}
-
-
-async def _find_remote(git: Git, source: str, trust: Mapping[str, str]) -> str:
-    """Return the address of the source's own `origin`, or nothing."""
-    command = ("git", "-C", source, "config", "--default=", "--get", "remote.origin.url")
-    url = await git.run(*command, variables=trust)
-    is_path = url and not re.match("[^/]*:|~", url)
-    return os.path.normpath(Path(source, url)) if is_path else url  # noqa: ASYNC240  no I/O
+FETCH_TIMEOUT_S = 60
+NAMES_MAX = 5
+_FETCH = (
+    "-c",
+    "gc.auto=0",
+    "-c",
+    "maintenance.auto=false",
+    "fetch",
+    "--quiet",
+    "--no-tags",
+    "--no-recurse-submodules",
+    "--update-shallow",
+)
+_LFS = (
+    Setting("filter.lfs.clean", "git-lfs clean -- %f"),
+    Setting("filter.lfs.smudge", "git-lfs smudge -- %f"),
+    Setting("filter.lfs.process", "git-lfs filter-process"),
+    Setting("filter.lfs.required", "true"),
+)
 
 
-def _quote(value: str) -> str:
-    escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
-    return f'"{escaped}"'
+class CloneRequest(NamedTuple):
+    """`is_replacement` says that the conversation may have pushed from an earlier clone."""
+
+    project: Mapping[str, str]
+    checkout: Path
+    branch: str
+    is_replacement: bool = False
+
+
+class SourceError(CommandError):
+    """The source cannot be cloned, for a `reason` that the sender may see."""
+
+    def __init__(self, reason: str, cause: str = "") -> None:
+        super().__init__(cause or reason)
+        self.reason = reason
+
+
+async def create_clone(git: Git, request: CloneRequest, directory: Path) -> str:
+    """Clone into a new directory, which the caller renames to `request.checkout`.
+
+    Return a description for the chat. Raises `CommandError` and `OSError`.
+    """
+    source = await read_repository(git, request.project["path"], directory.parent)
+    try:
+        return await _Builder(git, request, source, directory).build()
+    except SourceError:
+        raise
+    except CommandError as error:
+        if "filter lfs failed" in str(error):
+            raise SourceError("its Git LFS files could not be fetched", str(error)) from error
+        if source.is_partial:
+            reason = "it is a partial clone, and its missing objects could not be fetched"
+            raise SourceError(reason, str(error)) from error
+        raise
+
+
+class _Builder:
+    def __init__(
+        self, git: Git, request: CloneRequest, source: Repository, directory: Path
+    ) -> None:
+        self._git = git
+        self._request = request
+        self._source = source
+        self._directory = directory
+        self._home = git.environment.get("HOME", "")
+        self._safeguards = Safeguards(source, directory, request.checkout, self._home)
+        self._remotes = git_settings.list_remotes(source.settings, source.path)
+        # For each remote, where the source keeps what it knows of that remote's branches.
+        self._prefixes = {name: f"refs/remotes/{name}" for name in self._remotes}
+        self._sentences: list[str] = []
+        self._absent: list[str] = []
+
+    async def build(self) -> str:
+        base = self._find_base()
+        self._choose_origin(base)
+        await self._copy_objects()
+        crashpoint(crashpoints.CLONING)
+        self._write_settings()
+        self._copy_patterns()
+        await self._copy_refs()
+        await self._copy_lfs_files()
+        if not await self._continue_pushed_branch():
+            await self._start_branch(base)
+        await self._copy_safeguards()
+        await self._describe_absent()
+        await self._describe_lost()
+        return " ".join(self._sentences)
+
+    def _find_base(self) -> str:
+        """Return a ref of the source, or HEAD if that is on no branch with commits."""
+        refs = self._source.refs
+        name = self._request.project.get("base_branch")
+        if not name:
+            return next((name for name, ref in refs.items() if ref.is_current), "HEAD")
+        prefixes = ("refs/heads", "refs/remotes", "refs/remotes/origin", *self._prefixes.values())
+        for prefix in prefixes:
+            if f"{prefix}/{name}" in refs:
+                return f"{prefix}/{name}"
+        raise SourceError(f"its base_branch {escape(name)} does not exist")
+
+    def _choose_origin(self, base: str) -> None:
+        if "origin" in self._remotes:
+            return
+        name = self._source.get(f"branch.{_shorten(base)}.remote")
+        if len(self._remotes) == 1:
+            (name,) = self._remotes
+        self._remotes["origin"] = self._remotes.get(name, [("url", self._source.given_path)])
+        self._prefixes["origin"] = self._prefixes.get(name, "refs/heads")
+
+    async def _copy_objects(self) -> None:
+        """In a bare clone, the source's local branches do not turn into remote ones."""
+        source = self._source
+        target = self._directory / ".git"
+        options = ["--quiet", "--bare", "--template="]
+        if source.refs or source.is_shallow:
+            options += ["--no-hardlinks", "--dissociate", "--config=core.hooksPath=/dev/null"]
+            command = ["clone", *options, "--", source.given_path]
+        else:  # git 2.39 clones an empty repository as SHA-1
+            command = ["init", *options, f"--object-format={source.object_format}"]
+        await self._git.run("git", *command, str(target), variables=source.variables)
+        for name in ("hooks", "info"):
+            (target / name).mkdir(exist_ok=True)
+
+    def _write_settings(self) -> None:
+        file = self._directory / ".git/config"
+        text = re.sub(rb"(?im)^(\t(hooksPath|url) =|\[remote ).*\n", b"", file.read_bytes())
+        file.write_bytes(text.replace(b"bare = true", b"bare = false"))
+        settings = git_settings.select_copied(self._source.settings)
+        for remote, entries in self._remotes.items():
+            settings += [Setting(f"remote.{remote}.{name}", value) for name, value in entries]
+            # Even if the source follows one branch: otherwise pushed work would look unpushed.
+            refspec = f"+refs/heads/*:refs/remotes/{remote}/*"
+            settings.append(Setting(f"remote.{remote}.fetch", refspec))
+        settings.append(Setting("checkout.defaultRemote", "origin"))
+        self._configure(*settings, Setting(BRANCH_KEY, self._request.branch))
+
+    def _copy_patterns(self) -> None:
+        source = self._source
+        user_settings = self._git.environment.get("XDG_CONFIG_HOME") or "~/.config"
+        ignored = source.get("core.excludesfile") or f"{user_settings}/git/ignore"
+        if ignored.startswith("~/"):
+            ignored = self._home + ignored[1:]
+        self._safeguards.copy_patterns(source.path / ignored, "exclude")
+        for name in ("exclude", "attributes"):
+            self._safeguards.copy_patterns(source.common_directory / "info" / name, name)
+        if source.get("core.sparsecheckout") == "true" and source.is_partial:
+            patterns = source.git_directory / "info/sparse-checkout"
+            self._safeguards.copy_patterns(patterns, patterns.name)
+            cone = Setting("core.sparseCheckoutCone", source.get("core.sparsecheckoutcone"))
+            self._configure(Setting("core.sparseCheckout", "true"), cone)
+            self._absent.append("files outside the sparse checkout")
+
+    async def _copy_refs(self) -> None:
+        source = self._source
+        if not source.refs:
+            return
+        refspecs = [
+            f"+refs/{kind}/*:{CLONED_REFS}/{kind}/*" for kind in ("heads", "tags", "remotes")
+        ]
+        refspecs += [f"+{old}/*:refs/remotes/{name}/*" for name, old in self._prefixes.items()]
+        await self._run(*_FETCH, source.given_path, *refspecs)
+        for remote, prefix in self._prefixes.items():
+            head = source.refs.get(f"{prefix}/HEAD")
+            for name, ref in source.refs.items():
+                is_default = name == head.target if head else ref.is_current
+                if is_default and name.startswith(f"{prefix}/"):
+                    own = f"refs/remotes/{remote}"
+                    await self._run("symbolic-ref", f"{own}/HEAD", own + name.removeprefix(prefix))
+
+    async def _copy_lfs_files(self) -> None:
+        if not self._source.has_lfs_files:
+            return
+        if not shutil.which("git-lfs", path=self._git.environment.get("PATH")):
+            raise SourceError("it uses Git LFS, and git-lfs is not on the agent's PATH")
+        self._configure(*_LFS)
+        target = self._directory / ".git/lfs"
+        target.mkdir(exist_ok=True)
+        objects = self._source.common_directory / "lfs/objects"
+        await self._git.run("cp", "-RH", "--", str(objects), str(target))
+
+    async def _continue_pushed_branch(self) -> bool:
+        """Check out what the conversation's earlier clone pushed. Return whether there is any."""
+        request = self._request
+        recorded = read_pushed_branch(request.checkout, request.branch)
+        pushed, local = recorded or (f"origin/{request.branch}", request.branch)
+        ref = f"refs/remotes/{pushed}"
+        if not (recorded or request.is_replacement or ref in self._source.refs):
+            return False
+        remote, _, branch = pushed.partition("/")
+        is_fetched = await self._fetch_branch(remote, branch)
+        if not is_fetched:
+            self._sentences.append(
+                f"{escape(pushed)} could not be fetched, so work that was pushed there may be "
+                "missing. Have the agent pull that branch first."
+            )
+        if not await self._run("for-each-ref", ref):
+            if recorded and is_fetched:
+                self._sentences.append(f"The pushed branch {escape(pushed)} no longer exists.")
+            return False
+        tracking = "--track" if local == branch else "--no-track"
+        await self._run("checkout", "--quiet", "--force", tracking, "-B", local, ref, "--")
+        self._sentences.append(f"The clone continues the pushed branch {escape(pushed)}.")
+        return True
+
+    async def _fetch_branch(self, remote: str, branch: str) -> bool:
+        if remote not in self._remotes:
+            return False
+        address = dict(self._remotes[remote]).get("pushurl", remote)
+        # With a pattern, a deleted branch is no error.
+        refspec = f"+refs/heads/{branch}*:refs/remotes/{remote}/{branch}*"
+        try:
+            async with asyncio.timeout(FETCH_TIMEOUT_S):
+                await self._run(*_FETCH, "--prune", "--", address, refspec)
+        except (CommandError, TimeoutError):
+            return False
+        return True
+
+    async def _start_branch(self, base: str) -> None:
+        branch = self._request.branch
+        if f"refs/heads/{branch}" in self._source.refs:  # an earlier clone pushed to the source
+            base = f"refs/heads/{branch}"
+        commit = await self._fetch_head() if base == "HEAD" else self._source.refs[base].commit
+        if not commit:
+            await self._run("symbolic-ref", "HEAD", f"refs/heads/{branch}")
+            self._sentences.append("The clone starts empty: the project has no commits.")
+            return
+        await self._run("checkout", "--quiet", "--force", "-B", branch, commit, "--")
+        name = "a detached HEAD" if base == "HEAD" else escape(_shorten(base))
+        self._sentences.append(f"The clone starts from {name} at {commit[:7]}.")
+        await self._describe_unpushed()
+
+    async def _fetch_head(self) -> str:
+        """Return the commit of the source's detached HEAD, or nothing if the source is empty."""
+        try:
+            await self._run(*_FETCH, self._source.given_path, f"+HEAD:{CLONED_REFS}/HEAD")
+        except CommandError as error:
+            if not self._source.refs:
+                return ""
+            reason = "its current branch has no commits, and it has no base_branch"
+            raise SourceError(reason, str(error)) from error
+        return await self._run("rev-parse", f"{CLONED_REFS}/HEAD")
+
+    async def _copy_safeguards(self) -> None:
+        safeguards = self._safeguards
+        if hooks := safeguards.copy_hooks():
+            self._configure(Setting("core.hooksPath", hooks))
+        safeguards.copy_rules()
+        if safeguards.changed:
+            await self._run("update-index", "--skip-worktree", "--", *safeguards.changed)
+        if safeguards.added:
+            safeguards.exclude_added()
+            visible = await self._run("ls-files", "-z", "--others", "--exclude-standard")
+            for name in visible.split("\0")[:-1]:
+                safeguards.hide(name)
+
+    async def _describe_unpushed(self) -> None:
+        unpushed = ("HEAD", "--not", "--remotes", "--")
+        count = int(await self._run("rev-list", "--count", *unpushed))
+        if not count:
+            return
+        newest = await self._run("rev-list", "--oneline", f"-{NAMES_MAX}", *unpushed)
+        noun = "unpushed commit" if count == 1 else "unpushed commits"
+        if not any(name.startswith("refs/remotes/") for name in self._source.refs):
+            noun = f"possibly {noun}"  # a mirror does not record what its remote has
+        names = _format_names(newest.split("\n"), count)
+        self._sentences.append(
+            f"That includes {count} {noun}, which a push would publish: {names}."
+        )
+
+    async def _describe_absent(self) -> None:
+        absent = self._absent
+        try:
+            paths = await list_uncommitted(self._git, self._source)
+        except CommandError:
+            paths = {}
+            absent.append("any uncommitted edits and ignored files")
+        paths["submodules"] = re.findall(r"(?m)^\s*path\s*=\s*(.+)", self._read(".gitmodules"))
+        copied = {*self._safeguards.added, *self._safeguards.changed}
+        copied |= {f"{parent}/" for name in copied for parent in Path(name).parents}
+        for kind, found in paths.items():
+            if names := [name for name in found if name not in copied]:
+                absent.append(f"{kind} ({_format_names(names, len(names))})")
+        if self._source.is_shallow:
+            absent.append("older history (the source is shallow)")
+        has_lfs = self._source.has_lfs_files or self._source.get("filter.lfs.smudge")
+        if "filter=lfs" in self._read(".gitattributes") and not has_lfs:
+            absent.append("the content of Git LFS files")
+        if absent:
+            self._sentences.append(f"Not in the clone: {'; '.join(absent)}.")
+
+    async def _describe_lost(self) -> None:
+        listing = await self._git.run_in(self._directory, *git_settings.LIST_SETTINGS)
+        seen_by_agent = git_settings.parse_settings(listing)
+        lost = self._safeguards.lost + git_settings.describe_lost(
+            self._source.settings, seen_by_agent
+        )
+        if lost:
+            self._sentences.append(f"Not carried over: {'; '.join(lost)}.")
+
+    def _read(self, name: str) -> str:
+        file = self._directory / name
+        return os.fsdecode(file.read_bytes()) if file.is_file() and not file.is_symlink() else ""
+
+    def _configure(self, *settings: Setting) -> None:
+        append(self._directory / ".git/config", git_settings.format_settings(settings))
+
+    async def _run(self, *arguments: str) -> str:
+        """No agent has had this clone, so git needs no sandbox, and can reach the source."""
+        command = ("git", "-C", str(self._directory), "--git-dir=.git", *NO_HOOKS, *arguments)
+        trust = {"GIT_CONFIG_SYSTEM": self._source.variables["GIT_CONFIG_SYSTEM"]}
+        return await self._git.run(*command, variables=trust)
+
+
+def _shorten(ref: str) -> str:
+    return ref.split("/", 2)[-1]
+
+
+def _format_names(names: Sequence[str], count: int) -> str:
+    shown = ", ".join(escape(name) for name in names[:NAMES_MAX])
+    return f"{shown} and {count - NAMES_MAX} more" if count > NAMES_MAX else shown

@@ -16,6 +16,7 @@ from corral.cowboy.runner.acp import crashpoints, session
 from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
+from corral.cowboy.runner.acp.workspaces.cloning import CloneRequest
 from corral.cowboy.runner.acp.workspaces.lineage import (
     PROJECT_RECORD,
     Holding,
@@ -29,6 +30,7 @@ from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 
 RECORD = PROJECT_RECORD
+DESCRIPTION_RECORD = "clone-description"  # until a reply has it; the first start may fail
 _COMMAND = re.compile(rb"\s*!projects?(?:\s+(\S+))?(?:\s+|\Z)", re.IGNORECASE)
 
 
@@ -127,9 +129,13 @@ class Projects:
             raise AgentError(RunOutcome.START_FAILED, detail)
         if not location.branch:
             return ""
-        is_new = await self._checkouts.provide(location.directory, project["path"], location.branch)
-        if is_new and channel.session_id() and _read_name(channel) == location.project:
-            return "The earlier checkout was removed. This is a new clone of the project."
+        was_here = _read_name(channel) == location.project
+        request = CloneRequest(project, location.directory, location.branch, was_here)
+        if description := await self._checkouts.provide(request):
+            channel.create()
+            channel.write_record(DESCRIPTION_RECORD, {location.project: description}, flush=False)
+            if was_here and channel.session_id():
+                return "The earlier checkout was removed. This is a new clone of the project."
         return ""
 
     def record(self, channel: Channel, location: Location) -> bool:

@@ -3,8 +3,8 @@
 import os
 from pathlib import Path
 
-from corral.cowboy.runner.acp.workspaces.cloning import CLONED_REFS
 from corral.cowboy.runner.acp.workspaces.git import Git
+from corral.cowboy.runner.acp.workspaces.pushed_branches import CLONED_REFS
 
 # Without the index's lock, which a running agent may need.
 _STATUS = ("--no-optional-locks", "status", "--porcelain", "--untracked-files=normal")

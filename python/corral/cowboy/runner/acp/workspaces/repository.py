@@ -1,0 +1,121 @@
+"""Read a project's source repository, as the runner's user sees it. Nothing there is changed."""
+
+import contextlib
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from corral.cowboy.runner.acp.workspaces.git import NO_HOOKS, CommandError, Git
+from corral.cowboy.runner.acp.workspaces.git_settings import (
+    LIST_SETTINGS,
+    Setting,
+    format_settings,
+    parse_settings,
+)
+from corral.cowboy.runner.directories import write_durably
+
+
+class Ref(NamedTuple):
+    commit: str
+    target: str  # of a symbolic ref
+    is_current: bool
+
+
+@dataclass(frozen=True)
+class Repository:
+    """Paths have their links resolved, except `given_path`. `variables` let git read it."""
+
+    given_path: str
+    path: Path
+    git_directory: Path
+    common_directory: Path  # differs from `git_directory` in a linked worktree
+    hooks: Path
+    is_bare: bool
+    is_shallow: bool
+    object_format: str
+    settings: list[Setting]
+    refs: dict[str, Ref]
+    variables: Mapping[str, str]
+
+    def get(self, key: str) -> str:
+        return next((one.value for one in reversed(self.settings) if one.key == key), "")
+
+    @property
+    def is_partial(self) -> bool:
+        return any(self.common_directory.glob("objects/pack/*.promisor"))
+
+    @property
+    def has_lfs_files(self) -> bool:
+        return any(self.common_directory.glob("lfs/objects/*/*/*"))
+
+
+async def read_repository(git: Git, path: str, scratch: Path) -> Repository:
+    """Raises `CommandError` and `OSError`."""
+    variables = {"GIT_CONFIG_SYSTEM": _write_trust(git, path, scratch), "GIT_NO_LAZY_FETCH": "1"}
+
+    async def ask(*arguments: str) -> str:
+        return await git.run("git", "-C", path, *arguments, variables=variables)
+
+    kinds = ("--is-bare-repository", "--is-shallow-repository", "--show-object-format")
+    places = ("--git-dir", "--git-common-dir", "--git-path", "hooks")
+    try:
+        layout = await ask("rev-parse", *kinds, *places)
+    except CommandError as error:
+        raise CommandError(f"repository {path} does not exist or is unreadable: {error}") from error
+    bare, shallow, object_format, own, common, hooks = layout.split("\n", 5)
+    refs = {}
+    listing = await ask("for-each-ref", "--format=%(refname):%(symref):%(HEAD):%(objectname)")
+    for line in filter(None, listing.split("\n")):
+        name, target, mark, commit = line.split(":")
+        refs[name] = Ref(commit, target, mark == "*")
+    return Repository(
+        given_path=path,
+        path=resolve(path),
+        git_directory=resolve(path, own),
+        common_directory=resolve(path, common),
+        hooks=resolve(path, hooks),
+        is_bare=bare == "true",
+        is_shallow=shallow == "true",
+        object_format=object_format,
+        settings=parse_settings(await ask(*LIST_SETTINGS)),
+        refs=refs,
+        variables=variables,
+    )
+
+
+async def list_uncommitted(git: Git, source: Repository) -> dict[str, list[str]]:
+    """Return the paths of what no commit has, by kind. Raises `CommandError`."""
+    if source.is_bare:
+        return {}
+    command = ["git", "-C", str(source.path), "--no-optional-locks", *NO_HOOKS]
+    for setting in source.settings:  # whoever can write the source chooses these programs
+        if setting.key.startswith("filter.") and setting.scope in ("local", "worktree"):
+            command += ["-c", f"{setting.key}="]
+    command += ["status", "--porcelain", "-z", "--branch", "--no-renames", "--ignored"]
+    command += ["--untracked-files=normal", "--ignore-submodules=all"]
+    output = await git.run(*command, variables=source.variables)
+    paths: dict[str, list[str]] = {}
+    for entry in output.split("\0")[1:-1]:
+        kind = {"??": "untracked files", "!!": "ignored files"}.get(entry[:2], "uncommitted edits")
+        paths.setdefault(kind, []).append(entry[3:])
+    return paths
+
+
+def resolve(*parts: str | Path) -> Path:
+    """Unlike `Path.resolve`, this accepts a loop of links."""
+    return Path(os.path.realpath(Path(*parts)))
+
+
+def _write_trust(git: Git, source: str, directory: Path) -> str:
+    """Trust this one repository, whoever owns it. `git -c` would not reach git's children."""
+    paths = [f"{path}{end}" for path in (source, resolve(source)) for end in ("", "/.git")]
+    with contextlib.suppress(OSError, ValueError):  # only a worktree or submodule has this file
+        link = Path(source, ".git").read_text(encoding="utf-8")
+        paths.append(str(resolve(source, link.removeprefix("gitdir:").strip())))
+    settings = [Setting("include.path", git.environment.get("GIT_CONFIG_SYSTEM", "/etc/gitconfig"))]
+    settings += [Setting("safe.directory", path) for path in paths]
+    file = directory / ".gitconfig"
+    write_durably(file, format_settings(settings))
+    return str(file)
