@@ -1,6 +1,7 @@
 # `corral` with the servers that `corral up` starts.
 {
   lib,
+  bubblewrap,
   corral,
   matrix-synapse-unwrapped,
   postgresql,
@@ -13,6 +14,7 @@
 let
   synapse = import ./synapse-python.nix { inherit matrix-synapse-unwrapped python3; };
   servers = lib.makeBinPath [
+    bubblewrap
     postgresql
     redis
     tmux

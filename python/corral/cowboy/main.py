@@ -110,6 +110,7 @@ def drain(agents: tuple[str, ...]) -> None:
 @click.option("--env-file", multiple=True, metavar="FILE", help="Variables, read for each run.")
 @click.option("--env", multiple=True, metavar="NAME", help="Require this inherited variable.")
 @click.option("--append-path", metavar="DIR", help="Add this to the PATH of runs.")
+@click.option("--sandbox", metavar="JSON", help="Confine all runs; `corral up` writes this plan.")
 @log_level_option
 def runner(
     agent: str,
@@ -118,6 +119,7 @@ def runner(
     env_file: tuple[str, ...] = (),
     env: tuple[str, ...] = (),
     append_path: str | None = None,
+    sandbox: str | None = None,
 ) -> int:
     """Run an agent's runner.
 
@@ -133,6 +135,7 @@ def runner(
     from corral.cowboy.runner import main as service
     from corral.cowboy.runner.configured import build_plans
     from corral.cowboy.runner.environment import Inheritance, for_runs
+    from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 
     settings = settings_of_host()
     sources = settings.load_sources(agent)
@@ -142,6 +145,7 @@ def runner(
         required=env,
         path_suffix=append_path,
         directory=Path(directory) if directory else None,
+        sandbox=None if sandbox is None else Sandbox(SandboxPlan.model_validate_json(sandbox)),
     )
     post_socket = settings.reply_socket(agent).absolute()
     return service.main(

@@ -1,5 +1,6 @@
 """cowboy's `COWBOY_*` settings, and the paths derived from them for each agent."""
 
+import os
 import pwd
 import re
 from collections.abc import Iterator
@@ -31,6 +32,11 @@ def _netns(value: str) -> str:
     if re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", value) is None:
         raise ValueError("is not the name of a network namespace")
     return value
+
+
+# If this folder exists, it holds the reply socket alone. A sandbox mounts the folder, because a
+# restarted daemon makes a new socket.
+REPLY_FOLDER = "reply"
 
 
 class CowboySettings(RedisSettings):
@@ -142,6 +148,9 @@ class CowboySettings(RedisSettings):
 
     def reply_socket(self, agent: str) -> Path:
         """Return the socket for live sessions' replies. Raises ConfigError if it is too long."""
+        folder = self.runtime_path(agent) / REPLY_FOLDER
+        if os.access(folder, os.F_OK):
+            return _socket(folder / "sock", "runtime_dir")
         return _socket(self.runtime_path(agent) / "reply.sock", "runtime_dir")
 
     def daemon_uid(self) -> int | None:

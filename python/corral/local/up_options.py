@@ -76,7 +76,7 @@ def parse(
     if check_agents:
         given.configuration.check_agents(only_warn=is_unattended)
     given.configuration.warn_of_missing_paths()
-    for directory in {agent.directory for agent in agents.values()}:
+    for directory in {agent.directory for agent in agents.values() if not agent.sandbox}:
         location.warn_if_inside(given.dir, directory)
     return given
 

@@ -446,6 +446,7 @@ cli.add_command(LocalCommand("demo", help="Send messages while every service is 
 cli.add_command(LocalCommand("up", help="Run a local deployment with your own agent."))
 cli.add_command(LocalCommand("say", help="Send a message to the local agent and print the reply."))
 cli.add_command(LocalCommand("logs", help="Print the logs of a local deployment."))
+cli.add_command(LocalCommand("sandbox", help="Log in or run a command in an agent's sandbox."))
 cli.add_command(LocalCommand("service", help="Start a local deployment at boot, with systemd."))
 for _command in (backup_commands.backup, backup_commands.restore):
     cli.add_command(_command)

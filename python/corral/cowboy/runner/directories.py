@@ -87,6 +87,7 @@ class TurnFiles:
         self._channel = channel
         self._input = scratch / f"{token}.in"
         self._output = scratch / f"{token}.out"
+        self.directories = (channel.directory, self._input, self._output)
 
     def create(
         self, attachments: list[Attachment], *, transcribed: bool = False
@@ -134,7 +135,8 @@ def write_attachments(directory: Path, attachments: Iterable[Attachment]) -> lis
         while os.path.lexists(path):
             number += 1
             path = directory / f"{number}-{name}"
-        path.write_bytes(attachment.body)
+        with path.open("xb") as file:  # never through a link that the agent has just made
+            file.write(attachment.body)
         paths.append(path)
     return paths
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
+from corral.cowboy.runner.sandbox.confinement import Sandbox
 
 _PREFIXES = ("COWBOY_", "CORRAL_", "LISTEN_", "MEMORY_PRESSURE_", "WATCHDOG_")
 _NAMES = frozenset({
@@ -54,6 +55,7 @@ class Inheritance:
     required: Sequence[str] = ()
     path_suffix: str | None = None
     directory: Path | None = None
+    sandbox: Sandbox | None = None
     variables: dict[str, str] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -64,6 +66,8 @@ class Inheritance:
         variables = {**self.given, **read_variables(self.env_files, self.required, self.given)}
         if self.path_suffix:
             variables["PATH"] = f"{variables.get('PATH', os.defpath)}:{self.path_suffix}"
+        if self.sandbox:
+            variables |= self.sandbox.variables
         self.variables.clear()
         self.variables.update(variables)
 

@@ -29,6 +29,11 @@ def find_missing(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findin
         hint = "supply the file or variable; only a variable needs a restart"
         return [_describe_fault("variables", error.message, hint)]
     found: list[Finding] = []
+    try:
+        if inheritance.sandbox:
+            inheritance.sandbox.check()
+    except CorralError as error:
+        found.append(_describe_fault("sandbox", error.message, error.hint))
     for plan in plans:
         if isinstance(plan, ExecPlan | AcpPlan):
             found += _check_folder_and_programs(plan, inheritance.directory)

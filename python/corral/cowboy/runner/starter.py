@@ -30,6 +30,7 @@ from corral.cowboy.runner.plan import (
 )
 from corral.cowboy.runner.protocol import Clones, PrepareRequest, Progress, RunnerEvent
 from corral.cowboy.runner.run import EchoRun, ExecRun
+from corral.cowboy.runner.sandbox.confinement import UNAVAILABLE, Grant
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordStore, RunRecord
@@ -82,7 +83,9 @@ class Starter:
         self._store = store
         self._channels = channels
         self._warned_of_channels = False
-        self._launcher = Launcher(store, boot, cgroup_root, self._inheritance.directory)
+        self._launcher = Launcher(
+            store, boot, cgroup_root, self._inheritance.directory, self._inheritance.sandbox
+        )
         spare_fds = self._launcher.nofile_hard - FDS_RESERVED
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
         activity = Activity()  # sources can share a directory
@@ -170,6 +173,8 @@ class Starter:
                 case EchoPlan():
                     self._store.save(record)
                     return Started(EchoRun(plan, request.prompt, on_over), record)
+                case TamqPlan() if self._launcher.sandbox:
+                    raise RefusedError("a sandbox cannot confine a live session; ask the operator")
                 case TamqPlan():
                     self._store.save(record)
                     return Started(TamqRun(plan, request, on_over), record)
@@ -217,6 +222,7 @@ class Starter:
     ) -> tuple[ExecRun | AcpRun, RunRecord]:  # fmt: skip
         if isinstance(plan, ExecPlan):
             self._reload_variables()
+            self._check_sandbox()
             return self._start_exec(plan, request, record, on_over)
         if request.approval is None:  # an answer starts no process
             self._reload_variables()
@@ -230,6 +236,13 @@ class Starter:
         except CorralError as error:
             reason = "a secret file or variable is missing or unusable; ask the operator"
             raise RefusedError(reason) from error
+
+    def _check_sandbox(self) -> None:
+        try:
+            if self._launcher.sandbox:
+                self._launcher.sandbox.check()
+        except CorralError as error:
+            raise RefusedError(UNAVAILABLE) from error
 
     def _pool_for(self, request: PrepareRequest) -> Pool:
         pool = self._pools.get(request.source)
@@ -254,10 +267,11 @@ class Starter:
             raise RefusedError(FOLDER_MISSING)
         environment = run_environment(plan, self._agent, request, record.token)
         files, variables = self._create_files(request, record.token)
+        writable = [*([directory] if directory else []), *(files.directories if files else [])]
         exceeded = self._launcher.limits.watch()
         try:
             child, containment, record = self._launcher.launch(
-                record, plan.command, environment | variables
+                record, plan.command, environment | variables, grant=Grant(writable)
             )
         except OSError:
             if files is not None:

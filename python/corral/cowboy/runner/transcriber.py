@@ -21,6 +21,7 @@ from corral.cowboy.runner.plan import (
 )
 from corral.cowboy.runner.protocol import RunOutcome, RunResult
 from corral.cowboy.runner.run import ExecRun
+from corral.cowboy.runner.sandbox.confinement import Grant
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordPhase
 from corral.cowboy.runner.voice_texts import Hearing
@@ -83,7 +84,10 @@ class Transcriber:
         environment = {**DEFAULT_ENVIRONMENT, **given, TOKEN_VARIABLE: token.encode()}
         record = self._launcher.record(f"transcriber-{token}", 1, token).at(RecordPhase.WENT)
         exceeded = self._launcher.limits.watch()
-        child, containment, record = self._launcher.launch(record, plan.command, environment)
+        grant = Grant([folder for folder in (path.parent, self._launcher.directory) if folder])
+        child, containment, record = self._launcher.launch(
+            record, plan.command, environment, grant=grant
+        )
         self.leaders.add(child.pid)
         over = asyncio.Event()
         run = ExecRun(plan, b"", child, containment, over.set, exceeded=exceeded)

@@ -7,7 +7,7 @@ source's, or the bridge's settings for the agent. A new field of those models ne
 import difflib
 import json
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Final, get_args
 
@@ -16,7 +16,7 @@ from pydantic import BaseModel, ConfigDict
 from corral.bridge.settings import AgentSettings
 from corral.core.errors import ConfigError
 from corral.cowboy import presets, strictjson
-from corral.cowboy.config import McpServer, Runner, SourceConfig
+from corral.cowboy.config import McpServer, Runner, SourceConfig, Text
 from corral.local.config.paths import locate, locate_command
 from corral.local.stack import own_agent
 from corral.local.stack.own_agent import Chat, OwnAgent
@@ -35,6 +35,9 @@ class LocalKeys(BaseModel):
     working_directory: str | None = None
     env: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
+    sandbox: bool = False
+    sandbox_readable: tuple[Text, ...] = ()
+    sandbox_writable: tuple[Text, ...] = ()
 
     @property
     def chat(self) -> Chat | None:
@@ -84,7 +87,23 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
     defaults = render_source("agent", "a2a")
     strictjson.parse(SourceConfig, _to_json(defaults | source | {"runner": runner}))
     env_files = [locate(file, folder) for file in local.env_files]
-    return OwnAgent(runner, directory, list(local.env), env_files, source=source, chat=local.chat)
+    if local.sandbox and "command" not in runner:
+        raise ConfigError(
+            f'sandbox: cannot confine kind = "{runner["kind"]}", for which Corral starts no program'
+        )
+    if (local.sandbox_readable or local.sandbox_writable) and "sandbox" not in table:
+        raise ConfigError("sandbox: must be true for sandbox_readable and sandbox_writable")
+    agent = OwnAgent(runner, directory, list(local.env), env_files, source=source, chat=local.chat)
+    return replace(agent, **read_sandbox_keys(table, folder))
+
+
+def read_sandbox_keys(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+    """Return a valid table's settings as fields of `OwnAgent`."""
+    switch, *lists = own_agent.SANDBOX_KEYS
+    if not table.get(switch):
+        return {}
+    located = {key: [locate(path, folder) for path in table.get(key, ())] for key in lists}
+    return {switch: True, **located}
 
 
 def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[str, Any]:
@@ -172,6 +191,9 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
         "env": list(agent.env),
         "env_files": list(agent.env_files),
         "late_output": agent.late_output,
+        "sandbox": agent.sandbox,
+        "sandbox_readable": list(agent.sandbox_readable),
+        "sandbox_writable": list(agent.sandbox_writable),
     }
     return table | dict(agent.source) | {key: value for key, value in optional.items() if value}
 

@@ -18,7 +18,16 @@ from typing import Final, Self
 
 from corral.core import files
 from corral.core.errors import ConfigError, CorralError
-from corral.local.config import accounts, description, flags, last_start, paths, toml_text
+from corral.local.config import (
+    accounts,
+    agents,
+    description,
+    flags,
+    last_start,
+    paths,
+    sandboxes,
+    toml_text,
+)
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
 from corral.local.servers import config_files
@@ -133,6 +142,7 @@ class Configuration:
         for name, agent in self.description.agents.items():
             if self._needs_work_folder(name):
                 _create_work_folder(Path(agent.directory))
+        sandboxes.store_plans(self.description.agents, self.directory)
         if self.file.generated and (own := self.description.agents.get(agent_host.AGENT_NAME)):
             own_agent.save(own, self.directory)
         if save:
@@ -163,8 +173,14 @@ def configure(given: argparse.Namespace, command: Sequence[str], file: ConfigFil
         if local and name not in local and not flags.names_program(given, command):
             name = next(iter(local))  # flags such as --env change the first agent
         agent = flags.read_options(given, command, lambda: copy.deepcopy(local.get(name)))
+    earlier = agents.read_sandbox_keys(file.recall().get("agents", {}).get(name, {}), folder)
+    agent = flags.apply_sandbox_flags(given, agent, earlier)
     if agent:
         flags.set_agent(tables, name, agent, local.get(name))
+    if getattr(given, "sandbox", None):
+        for other, table in tables["agents"].items():
+            if not table.get("sandbox"):
+                _note(f"warning: --sandbox applies to {name}; the agent {other} has no sandbox")
     is_named = flags.names_program(given, command)
     return combine(given, file, tables, name if is_named else None)
 
@@ -196,6 +212,7 @@ def combine(
         stored["demo"] = tables["demo"] = True
     if agent:
         described = replace(described, default_agent=agent)
+    described = sandboxes.add_plans(described, given.dir, file.path)
     return Configuration(given.dir, file, stored, tables, described)
 
 

@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import shlex
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -130,6 +131,10 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     )
     add("--env", action="append", default=[], metavar="NAME", help="pass on a variable; repeatable")
     add("--env-file", action="append", default=[], metavar="FILE", help="pass on NAME=value lines")
+    hides = "hide your home, secrets and processes from it; needs bubblewrap"
+    add("--sandbox", action=argparse.BooleanOptionalAction, help=hides)
+    for flag, verb in (("--sandbox-readable", "read"), ("--sandbox-writable", "write")):
+        add(flag, action="append", metavar="PATH", help=f"let it {verb} this too; repeatable")
 
 
 def _add_workspace_options(add: Callable[..., object]) -> None:
@@ -145,6 +150,7 @@ def _add_workspace_options(add: Callable[..., object]) -> None:
 def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent | None:
     """Return the agent on the command line, else the one saved in `--dir`, else None."""
     agent = read_options(given, command, lambda: last_start.import_agent(given.dir))
+    agent = apply_sandbox_flags(given, agent, {})
     if agent is not None:
         agent.check()
     return agent
@@ -194,6 +200,32 @@ def read_options(
         agent.runner.update(settings)
         strictjson.parse(AcpRunner, json.dumps(agent.runner))
     return agent
+
+
+def apply_sandbox_flags(
+    given: argparse.Namespace, agent: OwnAgent | None, earlier: dict[str, Any]
+) -> OwnAgent | None:
+    """A new program keeps the `earlier` sandbox settings: only --no-sandbox ends a sandbox."""
+    wanted = getattr(given, "sandbox", None)
+    lists: dict[str, Any] = {
+        key: [locate(path) for path in paths]
+        for key in ("sandbox_readable", "sandbox_writable")
+        if (paths := getattr(given, key, None))
+    }
+    if agent is None:
+        if wanted or lists:
+            hint = "add --preset, --model-url or -- COMMAND; it cannot confine an --a2a server"
+            raise UsageError("--sandbox needs an agent that Corral starts", hint=hint)
+        return None
+    if earlier and not agent.sandbox:
+        agent = replace(agent, **earlier)
+        if wanted is None:
+            print("up: the agent keeps its sandbox; --no-sandbox ends it", file=sys.stderr)
+    if wanted or (wanted is None and agent.sandbox):
+        return replace(agent, sandbox=True, **lists)
+    if lists:
+        raise UsageError("--sandbox-readable and --sandbox-writable need --sandbox")
+    return replace(agent, sandbox=False, sandbox_readable=(), sandbox_writable=())
 
 
 def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:

@@ -18,6 +18,7 @@ import redis.asyncio
 
 from corral.core.errors import UnavailableError
 from corral.core.redis.append_only import strip_trailing_zeros
+from corral.cowboy.settings import REPLY_FOLDER
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
 from corral.local.servers.redis_data import APPEND_ONLY, choose_server
@@ -169,6 +170,11 @@ class AgentStack:
             key: value for key, value in runner.environment.items() if key.startswith("COWBOY_")
         }
         options = [*own.list_runner_options(), f"--append-path={program.parent.absolute()}"]
+        if own.sandbox:
+            replies = self.topology.runtime_dir.absolute() / agent / REPLY_FOLDER
+            replies.mkdir(mode=0o700, exist_ok=True)
+            plan = own.plan_sandbox(program.parent.absolute(), replies)
+            options.append(f"--sandbox={plan.model_dump_json()}")
         runner.command = lambda _: [*cowboy, "runner", agent, *options]
         runner.environment = own.select_variables() | ours | {"COWBOY_RUNS_INHERIT": "true"}
 

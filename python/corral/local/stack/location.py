@@ -48,16 +48,18 @@ def has_only_bridge(directory: Path) -> bool:
     return has_bridge and not os.access(directory / "credentials", os.F_OK)
 
 
+def find_state_folder() -> Path:
+    """Return the folder that holds all of this user's default deployments."""
+    state_home = Path(os.environ.get("XDG_STATE_HOME", ""))
+    if state_home.is_absolute():
+        return state_home / "corral"
+    return ROOT_PARENT if os.geteuid() == 0 else Path("~/.local/state/corral").expanduser()
+
+
 def _new_parent() -> Path:
     from corral.core.ids import hex_id  # it loads OpenSSL, which the resident process avoids
 
-    state_home = Path(os.environ.get("XDG_STATE_HOME", ""))
-    if state_home.is_absolute():
-        base = state_home / "corral"
-    elif os.geteuid() == 0:
-        base = ROOT_PARENT
-    else:
-        base = Path("~/.local/state/corral").expanduser()
+    base = find_state_folder()
     return base / hex_id("corral.local.directory/1", os.fsencode(Path.cwd()))[:ID_CHARS]
 
 

@@ -17,6 +17,7 @@ from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
 from corral.cowboy.runner.acp import mcp
 from corral.cowboy.runner.environment import for_runs, read_variables
+from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.local.servers.redis import write_private
 from corral.local.stack import projects
 
@@ -25,6 +26,7 @@ TURN_TIMEOUT_S: Final = 3_600
 SYSTEM_OPTION: Final = "--system="  # one word, because a prompt may begin with a dash
 SYSTEM_MAX_BYTES: Final = 100_000  # Linux limits an argument to 128 KiB
 INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR")
+SANDBOX_KEYS: Final = ("sandbox", "sandbox_readable", "sandbox_writable")
 
 
 @dataclass(frozen=True)
@@ -52,6 +54,10 @@ class OwnAgent:
     late_output: bool = False  # on every source; the gateway's always has it
     source: Mapping[str, Any] = field(default_factory=dict)  # settings of its sources
     chat: Chat | None = None  # determines the runner's command
+    sandbox: bool = False
+    sandbox_readable: Sequence[str] = ()
+    sandbox_writable: Sequence[str] = ()
+    sandbox_plan: SandboxPlan | None = None  # from those three, and the rest of the deployment
 
     def with_chat(self, chat: Chat) -> Self:
         return replace(self, chat=chat, runner=self.runner | {"command": chat.build_command()})
@@ -82,6 +88,12 @@ class OwnAgent:
             *(f"--env-file={Path(file).absolute()}" for file in self.env_files),
             *(f"--env={name}" for name in self.env),
         ]
+
+    def plan_sandbox(self, *readable: Path) -> SandboxPlan:
+        """Return the sandbox's plan, with further paths."""
+        if (plan := self.sandbox_plan) is None:
+            raise ConfigError("sandbox: needs a deployment that `corral up` has described")
+        return plan.model_copy(update={"readable": (*plan.readable, *readable)})
 
     def configure(self, sources: dict[str, Any]) -> None:
         """Replace the built-in program in a sources.json."""
@@ -119,6 +131,9 @@ class OwnAgent:
         if path := shutil.which(program, path=variables.get("PATH")):
             if problem := interpreter_problem(path):
                 print(f"up: warning: {problem[0]} ({problem[1]})", file=sys.stderr)
+            if self.sandbox_plan:
+                search_path = variables.get("PATH", os.defpath)
+                Sandbox(self.sandbox_plan).probe([os.path.abspath(path)], search_path)  # noqa: PTH100
             return
         hint = "install it, or give its path"
         if os.path.isfile(program):  # noqa: PTH113  never raises
@@ -133,6 +148,9 @@ class OwnAgent:
 
     def _check_optional_parts(self, search_path: str | None) -> Iterator[str]:
         """The agent still answers without its transcriber or an MCP server."""
+        for path in (*self.sandbox_readable, *self.sandbox_writable):
+            if self.sandbox and not os.access(path, os.F_OK):
+                yield f"sandbox: {path} does not exist, or you cannot reach it"
         commands = {"transcriber": self.runner.get("transcriber")}
         for name, server in self.runner.get("mcp_servers", {}).items():
             if server.get("command"):
@@ -177,6 +195,8 @@ def set_system_prompt(command: Sequence[str], system: str) -> list[str]:
 def save(agent: OwnAgent, directory: Path) -> None:
     """Remember the agent, so that messages still queued at the next start reach the same one."""
     fields = asdict(agent)
-    del fields["chat"]
+    del fields["chat"], fields["sandbox_plan"]
+    if not agent.sandbox:  # with these keys, a release that has no sandbox refuses the file
+        fields = {key: value for key, value in fields.items() if key not in SANDBOX_KEYS}
     fields["late_output"] |= bool(fields.pop("source").get("late_output"))  # as 0.3 reads it
     write_private(directory / FILE_NAME, json.dumps(fields, indent=2) + "\n")

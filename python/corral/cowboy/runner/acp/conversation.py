@@ -151,7 +151,7 @@ class Conversation:
         self._mcp_missing: list[str] = []
         self._directory_id: tuple[int, int, bool] | None = None  # when the process started
         self._variables = dict(plan.environment)
-        self.schedules = ScheduleTool(channel)
+        self.schedules = ScheduleTool(channel, is_sandboxed=launcher.sandbox is not None)
         self._settings = SessionSettings(plan, channel, self._call_in_session)
         self._chat = chats.Chat()
         self._allowances = Allowances()
@@ -454,8 +454,9 @@ class Conversation:
         logins.configure_codex(plan.command, environment, self._channel.directory.parent)
         environment[b"PWD"] = bytes(self._cwd)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
+        grant = self.workplace.prepare_grant(self._launcher.sandbox, self._attachments)
         with self.workplace.share_new_files():
-            launched = self._launcher.launch(record, self._plan.command, environment, self._cwd)
+            launched = self._launcher.launch(record, plan.command, environment, self._cwd, grant)
         self._record = launched.record
         self.process = AgentProcess(launched, self._launcher.store, lambda: self._on_exit(self))
         writer, reader = await self.process.start()

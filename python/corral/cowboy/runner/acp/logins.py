@@ -10,6 +10,7 @@ from corral.core import files
 from corral.cowboy.runner.acp.errors import LoginRequiredError
 from corral.cowboy.runner.protocol import RunOutcome
 
+CODEX_LAUNCHER_NAME: Final = "codex-launcher"
 # The adapter has no way to pass this setting to Codex, except for naming another program. Without
 # a CODEX_PATH of the operator's, the script finds Codex as its parent, the adapter, would.
 _CODEX_LAUNCHER: Final = r"""#!/bin/sh
@@ -41,7 +42,7 @@ def configure_codex(command: Sequence[str], environment: dict[bytes, bytes], fol
     has_key = environment.get(b"OPENAI_API_KEY") or environment.get(b"CODEX_API_KEY")
     if not (is_codex and has_key):
         return
-    launcher = folder / "codex-launcher"
+    launcher = folder / CODEX_LAUNCHER_NAME
     temporary = launcher.with_suffix(f".{os.getpid()}")  # runners can share the folder
     temporary.write_text(_CODEX_LAUNCHER, encoding="ascii")
     temporary.chmod(0o700)

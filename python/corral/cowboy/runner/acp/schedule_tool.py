@@ -32,10 +32,14 @@ def split_context(request: PrepareRequest) -> tuple[PrepareRequest, object]:
 
 
 class ScheduleTool:
-    """The requests wait in a file beside the channel's directory, which exists during a prompt."""
+    """The requests wait in a file beside the channel's directory, which exists during a prompt.
 
-    def __init__(self, channel: Channel) -> None:
-        self._spool = channel.directory.with_suffix(".schedules")
+    A sandboxed agent sees nothing beside that directory, so its file is inside.
+    """
+
+    def __init__(self, channel: Channel, *, is_sandboxed: bool = False) -> None:
+        stem = channel.directory / ".corral" if is_sandboxed else channel.directory
+        self._spool = stem.with_suffix(".schedules")
         self._context = self._spool.with_suffix(CONTEXT_SUFFIX)
 
     def describe_server(self) -> dict[str, object]:
@@ -62,7 +66,7 @@ class ScheduleTool:
         """Accept requests. Those of an interrupted attempt stay: the agent may know them."""
         self._remove_context()
         with contextlib.suppress(OSError):  # the tool then refuses
-            self._spool.touch(0o600)
+            os.close(os.open(self._spool, os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600))
             if context is not None:
                 handle = os.open(self._context, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
                 with os.fdopen(handle, "w") as file:

@@ -7,6 +7,7 @@ from pathlib import Path
 from corral.cowboy.runner.acp import unanswered
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.logins import CODEX_LAUNCHER_NAME
 from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
 from corral.cowboy.runner.acp.workspaces.projects import (
@@ -20,6 +21,7 @@ from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest
+from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
 
 _KEPT = "This conversation keeps the previous one's clone of {project}, which has {work}."
 _KEPT_FOR_AGENT = (
@@ -68,6 +70,19 @@ class Workplace:
 
     def share_new_files(self) -> contextlib.AbstractContextManager[None]:
         return rights.share_new_files(self._project)
+
+    def prepare_grant(self, sandbox: Sandbox | None, attachments: Path) -> Grant | None:
+        """Return what the conversation's agent sees. Its records are beside these folders."""
+        if sandbox is None:
+            return None
+        if self.workspace is not None:
+            self.workspace.hidden = sandbox.list_hidden(Path(os.path.realpath(self.directory)))
+        # The runner writes there. As a mount point, it cannot be replaced with a link.
+        if attachments.is_symlink():
+            attachments.unlink()
+        attachments.mkdir(mode=0o700, exist_ok=True)
+        own = self._channel.directory
+        return Grant([self.directory, own, attachments], [own.parent / CODEX_LAUNCHER_NAME])
 
     def list_projects(self, order: Order) -> str | None:
         """Return the reply to a `!project` that chooses none, or None for any other prompt."""

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
 from corral.cowboy.runner.supervision import cgroup, spawn
 from corral.cowboy.runner.supervision.containment import (
     CgroupContainment,
@@ -23,7 +24,10 @@ class Launched(NamedTuple):
 
 
 class Launcher:
-    """Starts the processes of exec runs and of ACP agents, by default in `directory`."""
+    """Starts the processes of exec runs and of ACP agents, by default in `directory`.
+
+    With a `sandbox`, each runs inside it, and sees only the further paths of its `grant`.
+    """
 
     def __init__(
         self,
@@ -31,9 +35,11 @@ class Launcher:
         boot: str,
         root: cgroup.CgroupRoot | None,
         directory: Path | None = None,
+        sandbox: Sandbox | None = None,
     ) -> None:
         self.store = store
-        self._directory = directory
+        self.sandbox = sandbox
+        self.directory = directory
         self.limits = cgroup.LimitEvents.of_this_process()
         self._nofile_soft, self.nofile_hard = spawn.raise_nofile_limit()
         self._boot = boot
@@ -51,14 +57,17 @@ class Launcher:
         command: Sequence[str],
         environment: Mapping[bytes, bytes],
         cwd: Path | None = None,
+        grant: Grant | None = None,
     ) -> Launched:
         """Fork a child that waits at its barrier. Raises `OSError` and leaves nothing behind."""
+        cwd = cwd or self.directory
+        if self.sandbox is not None:
+            search_path = os.fsdecode(environment.get(b"PATH", b""))
+            command = self.sandbox.confine(command, search_path, cwd or Path("/"), grant or Grant())
         path = None if self._root is None else self._root.create(record.token)
         child: spawn.Child | None = None
         try:
-            child = spawn.spawn(
-                command, environment, path, self._nofile_soft, cwd or self._directory
-            )
+            child = spawn.spawn(command, environment, path, self._nofile_soft, cwd)
             record = record._replace(
                 pid=child.pid,
                 start_ticks=child.start_ticks,

@@ -52,6 +52,7 @@ class Workspace:
 
     def __init__(self, root: Path, channels: Path, provenance: Provenance | None = None) -> None:
         self._root, self._channels, self._provenance = root, channels, provenance
+        self.hidden: list[Path] = []  # by the agent's sandbox
 
     def note_success(self, tool_call: Mapping[str, Any]) -> None:
         """Note the files of a completed call. A command's locations prove nothing."""
@@ -103,7 +104,11 @@ class Workspace:
     def _check(self, real: Path) -> None:
         is_own = self._channels in self._root.parents  # a channel's directory, or a checkout
         foreign = real.is_relative_to(self._channels) and not is_own
-        if foreign or not real.is_relative_to(self._root):
+        if (
+            foreign
+            or any(map(real.is_relative_to, self.hidden))
+            or not real.is_relative_to(self._root)
+        ):
             raise AttachmentError("it is outside the agent's workspace")
         # Agents' own rules protect .env, .git and logins, and a link would get around them.
         if any(part.startswith(".") for part in real.relative_to(self._root).parts):

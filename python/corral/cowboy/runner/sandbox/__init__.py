@@ -1,0 +1,1 @@
+"""Confine an agent's processes with bubblewrap."""

@@ -1,0 +1,174 @@
+"""One agent's sandbox: what its processes see, and the proof that bubblewrap works here."""
+
+import errno
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from pydantic import BaseModel, ConfigDict
+
+import corral
+from corral.core.errors import ConfigError
+from corral.cowboy.runner.sandbox.layout import Access, Layout, build_arguments, is_within
+from corral.cowboy.runner.sandbox.programs import list_program_paths, trace_links
+
+SYSTEM: Final = tuple(map(Path, (
+    "/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/etc", "/opt", "/sys", "/etc/resolv.conf",
+    "/var/lib/ca-certificates", "/nix/store", "/run/current-system",
+)))  # fmt: skip
+PROBE_TIMEOUT_S: Final = 20
+UNAVAILABLE: Final = "its sandbox cannot start; ask the operator"
+_NOT_VISIBLE_STATUS: Final = 97
+_INSTALL_HINT: Final = "install the package bubblewrap, such as: sudo apt install bubblewrap"
+_NAMESPACE_HINT: Final = (
+    "allow unprivileged user namespaces; on Ubuntu 24.04 and later, give bwrap an AppArmor "
+    "profile. docs/how-to/sandbox.md has the commands"
+)
+
+
+class SandboxPlan(BaseModel):
+    """The absolute paths that hold for all processes of an agent."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    home: Path
+    user_home: Path
+    program: str = ""
+    readable: tuple[Path, ...] = ()
+    writable: tuple[Path, ...] = ()
+    workplaces: tuple[Path, ...] = ()  # writable for the processes that work there
+    hidden: tuple[Path, ...] = ()  # even inside a visible path
+    frozen: tuple[Path, ...] = ()  # read-only even inside a writable path
+    sources: tuple[Path, ...] = ()  # of clones
+    helpers: tuple[tuple[str, ...], ...] = ()  # commands that the agent starts
+
+
+@dataclass(frozen=True)
+class Grant:
+    """The further paths of one process."""
+
+    writable: Sequence[Path] = ()
+    readable: Sequence[Path] = ()
+
+
+class Sandbox:
+    def __init__(self, plan: SandboxPlan) -> None:
+        self.plan = plan
+        self.variables = {"HOME": str(plan.home), "TMPDIR": "/tmp"}
+        self._has_worked = False
+        own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
+        self._own = list(dict.fromkeys(own))
+
+    def confine(
+        self, command: Sequence[str], search_path: str, directory: Path, grant: Grant
+    ) -> list[str]:
+        """Return the command in its sandbox. Raises `OSError`, whose text a sender may see."""
+        search_path = ":".join(str(directory / entry) for entry in search_path.split(":"))
+        try:
+            self.check()
+            prefix = self.build_prefix(command, search_path, directory, grant)
+        except ConfigError as error:
+            raise OSError(errno.EPERM, UNAVAILABLE, str(error)) from error
+        if shutil.which(command[0], path=search_path) is None:
+            raise OSError(errno.ENOENT, "its program is missing or not executable")
+        return [*prefix, *command]
+
+    def check(self) -> None:
+        """Raise `ConfigError` with the fix if no process could start now."""
+        self._find_bubblewrap()
+        self._resolve((*self.plan.workplaces, *self.plan.hidden, *self.plan.frozen), Layout())
+        if not self._has_worked:
+            self.probe(["/bin/sh"], os.defpath)
+            self._has_worked = True
+
+    def probe(self, command: Sequence[str], search_path: str) -> None:
+        """Start a sandbox, and look for the program in it. Raises `ConfigError` with the fix."""
+        program = shutil.which(command[0], path=search_path) or command[0]
+        test = ["/bin/sh", "-c", f'[ -x "$0" ] || exit {_NOT_VISIBLE_STATUS}', program]
+        try:
+            argv = [*self.build_prefix(command, search_path, Path("/"), Grant()), *test]
+            done = subprocess.run(
+                argv, env={}, input=b"", capture_output=True, timeout=PROBE_TIMEOUT_S, check=False
+            )
+        except subprocess.TimeoutExpired:
+            raise ConfigError("sandbox: bubblewrap hangs", hint="check network mounts") from None
+        except OSError as error:
+            raise ConfigError(f"sandbox: {error}") from None
+        if done.returncode == _NOT_VISIBLE_STATUS:
+            hint = f"add the installation of {os.path.realpath(program)} to sandbox_readable"
+            raise ConfigError(f"sandbox: {program} is not visible inside", hint=hint)
+        if done.returncode:
+            cause = " ".join(done.stderr.decode(errors="replace").split())[:300]
+            raise ConfigError(f"sandbox: bubblewrap cannot start: {cause}", hint=_NAMESPACE_HINT)
+
+    def build_prefix(
+        self, command: Sequence[str], search_path: str, directory: Path, grant: Grant
+    ) -> list[str]:
+        """Return the words that go before the command. Raises `ConfigError` and `OSError`."""
+        plan, layout = self.plan, Layout()
+        changeable = self._list_changeable()
+        commands = (command, *plan.helpers)
+        programs = [
+            path for c in commands for path in list_program_paths(c, search_path, changeable)
+        ]
+        hidden = self._resolve((plan.user_home, *plan.hidden), Layout())
+        own = self._resolve(self._own, layout, is_trusted=True)
+        writable = self._resolve((plan.home, *plan.writable, *grant.writable), layout)
+        found = self._resolve((*programs, *grant.readable), layout)
+        mounts = layout.mounts
+        mounts |= {path: Access.READ for path in found if not is_within(path, writable)}
+        mounts |= dict.fromkeys(own, Access.READ)
+        for path in hidden:
+            mounts[path] = Access.HIDDEN_FOLDER if path.is_dir() else Access.HIDDEN_FILE
+        mounts |= dict.fromkeys(self._resolve(plan.readable, layout), Access.READ)
+        mounts |= dict.fromkeys(writable, Access.WRITE)
+        for path in found:  # such as a turn's files, where a writable folder has the deployment
+            if path not in mounts and layout.find_access(path) is Access.HIDDEN_FOLDER:
+                mounts[path] = Access.READ
+        for path in self._resolve(plan.frozen, Layout()):
+            if layout.find_access(path) is Access.WRITE:
+                mounts[path] = Access.READ
+        layout.fixed = self._resolve((*plan.workplaces, *plan.sources), Layout())
+        return [self._find_bubblewrap(), *build_arguments(layout, directory)]
+
+    def list_hidden(self, folder: Path) -> list[Path]:
+        """Return the real paths below a visible folder that the agent cannot see."""
+        hidden = (Path(os.path.realpath(path)) for path in self.plan.hidden)
+        return [path for path in hidden if path.is_relative_to(folder)]
+
+    def _list_changeable(self) -> list[Path]:
+        paths = (self.plan.home, *self.plan.writable, *self.plan.workplaces)
+        return [Path(os.path.realpath(path)) for path in paths]
+
+    def _resolve(
+        self, paths: Iterable[Path], layout: Layout, *, is_trusted: bool = False
+    ) -> list[Path]:
+        """Return the real paths of those that exist, and add their links to the layout."""
+        existing = []
+        for path in dict.fromkeys(paths):
+            if not os.access(path, os.F_OK):
+                continue
+            real, links = trace_links(path)
+            for link in () if is_trusted else links:
+                if is_within(link, self._list_changeable()):
+                    raise ConfigError(
+                        f"sandbox: {link} is a symbolic link that the agent could redirect",
+                        hint="check where it leads, and name that path in the settings",
+                    )
+            layout.links |= links
+            existing.append(real)
+        return existing
+
+    def _find_bubblewrap(self) -> str:
+        changeable = self._list_changeable()
+        for folder in os.get_exec_path():
+            if folder.startswith("/") and (found := shutil.which("bwrap", path=folder)):
+                real, links = trace_links(Path(found))
+                if not any(is_within(step, changeable) for step in (*links, real)):
+                    return str(real)
+        raise ConfigError("sandbox: bwrap is not on the PATH", hint=_INSTALL_HINT)

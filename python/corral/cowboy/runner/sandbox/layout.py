@@ -1,0 +1,71 @@
+"""Turn lists of paths into bubblewrap's arguments. No I/O: the paths contain no symbolic links.
+
+The sandbox starts empty. Of two nested paths, the inner one decides.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final
+
+_ISOLATION: Final = (
+    "--unshare-user", "--unshare-pid", "--unshare-ipc", "--new-session", "--die-with-parent",
+    "--cap-drop", "ALL", "--proc", "/proc", "--dev", "/dev",
+    "--tmpfs", "/tmp", "--tmpfs", "/var/tmp",
+)  # fmt: skip
+
+
+class Access(Enum):
+    READ = auto()
+    WRITE = auto()
+    HIDDEN_FOLDER = auto()
+    HIDDEN_FILE = auto()
+
+
+_VISIBLE: Final = (Access.READ, Access.WRITE)
+
+
+@dataclass
+class Layout:
+    """`links` maps symbolic links to their targets. A `fixed` path cannot be moved or replaced."""
+
+    mounts: dict[Path, Access] = field(default_factory=dict)
+    links: dict[Path, Path] = field(default_factory=dict)
+    fixed: list[Path] = field(default_factory=list)
+
+    def find_access(self, path: Path) -> Access | None:
+        return next((self.mounts[one] for one in (path, *path.parents) if one in self.mounts), None)
+
+
+def is_within(path: Path, folders: Iterable[Path]) -> bool:
+    return any(path.parts[: len(folder.parts)] == folder.parts for folder in folders)
+
+
+def build_arguments(layout: Layout, directory: Path) -> list[str]:
+    words = list(_ISOLATION)
+    for path, access in sorted(_add_fixed_folders(layout).items()):
+        around = layout.find_access(path.parent)
+        if access is Access.WRITE:
+            words += ["--bind", str(path), str(path)]
+        elif access is Access.READ and around is not Access.READ:
+            words += ["--ro-bind", str(path), str(path)]
+        elif access is Access.HIDDEN_FOLDER and around in _VISIBLE:
+            words += ["--tmpfs", str(path)]
+        elif access is Access.HIDDEN_FILE and around in _VISIBLE:
+            words += ["--ro-bind", "/dev/null", str(path)]
+    for link, target in layout.links.items():
+        if layout.find_access(link) not in _VISIBLE:
+            words += ["--symlink", str(target), str(link)]
+    # Otherwise a write to an absent path would seem to succeed, and be lost.
+    return [*words, "--remount-ro", "/", "--chdir", str(directory), "--"]
+
+
+def _add_fixed_folders(layout: Layout) -> Mapping[Path, Access]:
+    """If the agent could rename the folder around a secret, its next process would see the secret.
+
+    A mount point cannot be renamed, so each such folder is mounted on itself.
+    """
+    paths = {one for path in (*layout.mounts, *layout.fixed) for one in (path, *path.parents)}
+    writable = [path for path in paths if layout.find_access(path) is Access.WRITE]
+    return dict.fromkeys(writable, Access.WRITE) | layout.mounts

@@ -1,0 +1,139 @@
+"""Plan the sandboxes of a deployment's agents, and refuse paths that would defeat them."""
+
+import contextlib
+import os
+import pwd
+import shlex
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from corral.core.errors import ConfigError
+from corral.cowboy.runner.acp import mcp
+from corral.cowboy.runner.sandbox.confinement import SandboxPlan
+from corral.cowboy.runner.sandbox.layout import is_within
+from corral.local import hints, unit_file
+from corral.local.config import paths
+from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
+from corral.local.servers.redis import write_private
+from corral.local.stack import location
+from corral.local.stack.own_agent import OwnAgent
+
+HOMES_FOLDER: Final = "homes"  # has NAME, the private home, and NAME.json while the sandbox is on
+
+
+def add_plans(described: Description, directory: Path, config: Path) -> Description:
+    """Raises `ConfigError`."""
+    confined = {name: agent for name, agent in described.agents.items() if agent.sandbox}
+    if not confined:
+        return described
+    directory = directory.absolute()
+    hidden = (
+        directory,
+        location.find_state_folder(),
+        unit_file.find_path().parent,
+        *map(Path, _list_secret_files(described)),
+    )
+    for name, agent in confined.items():
+        _check_paths(name, agent, directory)
+        servers = [
+            one for one in agent.runner.get("mcp_servers", {}).values() if one.get("command")
+        ]
+        # A local MCP server runs inside, and reads its secrets itself.
+        secrets = [path for server in servers for path in mcp.list_server_secrets(server)]
+        plan = SandboxPlan(
+            home=directory / HOMES_FOLDER / name,
+            user_home=Path.home(),
+            program=agent.runner["command"][0],
+            readable=tuple(map(Path, (*agent.sandbox_readable, *secrets))),
+            writable=tuple(map(Path, agent.sandbox_writable)),
+            workplaces=(Path(agent.directory), *_list_projects(agent, "shared")),
+            hidden=(*hidden, agent.directory / location.OLD_PARENT),
+            frozen=(config.absolute(),),
+            sources=tuple(_list_projects(agent, "clone")),
+            helpers=tuple((server["command"], *server.get("args", ())) for server in servers),
+        )
+        confined[name] = replace(agent, sandbox_plan=plan)
+    # The agent reaches loopback, and could otherwise register and write to the other agents.
+    synapse = {"enable_registration": False, **described.synapse}
+    return replace(described, agents={**described.agents, **confined}, synapse=synapse)
+
+
+def _list_projects(agent: OwnAgent, checkout: str) -> list[Path]:
+    projects = agent.runner.get("projects", {}).values()
+    return [Path(one["path"]) for one in projects if one.get("checkout", "clone") == checkout]
+
+
+def _list_secret_files(described: Description) -> Iterator[str]:
+    for service in SERVICE_TABLES:
+        for key, path in paths.list_paths(service, getattr(described, service) or {}):
+            if key.endswith(("_file", "_path")) and not key.endswith("ca_file"):
+                yield path
+    for agent in described.agents.values():
+        yield from agent.env_files
+        for server in agent.runner.get("mcp_servers", {}).values():
+            yield from mcp.list_server_secrets(server)
+
+
+def _check_paths(name: str, agent: OwnAgent, directory: Path) -> None:
+    settings = {
+        "working_directory": [agent.directory],
+        "projects": [project["path"] for project in agent.runner.get("projects", {}).values()],
+        "sandbox_readable": agent.sandbox_readable,
+        "sandbox_writable": agent.sandbox_writable,
+    }
+    for key, values in settings.items():
+        for path in values:
+            if exposed := _name_exposed(Path(os.path.realpath(path)), directory.resolve()):
+                hint = "name only what the agent needs"
+                if key == "working_directory":
+                    hint = "give it a folder of its own, such as: mkdir ~/agent && cd ~/agent"
+                problem = f"{path} would expose {exposed} in the sandbox"
+                raise ConfigError(f"agents.{name}.{key}: {problem}", hint=hint)
+
+
+def _name_exposed(path: Path, deployment: Path) -> str:
+    homes = [str(Path.home())]
+    with contextlib.suppress(KeyError):
+        homes.append(pwd.getpwuid(os.geteuid()).pw_dir)
+    if any(Path(os.path.realpath(home)).is_relative_to(path) for home in homes):
+        return "your home"
+    sessions = [Path("/tmp"), Path(f"/run/user/{os.geteuid()}")]  # tmux, and the session bus
+    if any(folder.is_relative_to(path) for folder in sessions) or is_within(path, [Path("/proc")]):
+        return "your other processes"
+    if path.is_relative_to(deployment) and deployment / WORK_FOLDER not in path.parents:
+        return "the deployment"
+    return ""
+
+
+def list_stored(directory: Path) -> dict[str, Path]:
+    """Return the file with each sandboxed agent's plan of the last start."""
+    return {path.stem: path for path in sorted((directory / HOMES_FOLDER).glob("*.json"))}
+
+
+def store_plans(agents: Mapping[str, OwnAgent], directory: Path) -> None:
+    """Create the private homes, and say what changes for an agent that had no sandbox."""
+    stored = list_stored(directory)
+    for name, agent in agents.items():
+        if (plan := agent.sandbox_plan) is None:
+            continue
+        for folder in (plan.home.parent, plan.home):
+            folder.mkdir(mode=0o700, exist_ok=True)
+        if stored.pop(name, None) is None:
+            print(_explain_change(name, plan, directory), file=sys.stderr, flush=True)
+        write_private(plan.home.with_suffix(".json"), plan.model_dump_json())
+    for path in stored.values():
+        path.unlink()
+
+
+def _explain_change(name: str, plan: SandboxPlan, directory: Path) -> str:
+    command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
+    return (
+        f"up: {name} now runs in a sandbox, with the private home {plan.home}\n"
+        f"  Its earlier sessions, logins and own rules stay behind in {plan.user_home}, "
+        "as do your git settings and SSH keys.\n"
+        f"  To log in with a subscription: {command} --login\n"
+        "  The network stays open, and what it writes in a project may later run outside the sandbox."
+    )

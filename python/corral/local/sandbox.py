@@ -1,0 +1,81 @@
+"""`corral sandbox`: run a command, such as a login, in an agent's sandbox."""
+
+import argparse
+import os
+import shutil
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NoReturn
+
+from corral.core import files
+from corral.core.errors import CorralError, UsageError
+from corral.core.http import proxies
+from corral.cowboy import strictjson
+from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.local import hints
+from corral.local.config import sandboxes
+from corral.local.lookup import find_deployment
+from corral.local.stack.own_agent import INHERITED
+
+# The arguments with which each preset's program logs in without a browser.
+LOGINS: Final = {
+    "claude-agent-acp": ("--cli", "auth", "login"),
+    "codex-acp": ("cli", "login", "--device-auth"),
+    "gemini": (),
+    "opencode": ("auth", "login"),
+}
+
+
+def read_plan(directory: Path, agent: str | None) -> SandboxPlan:
+    stored = sandboxes.list_stored(directory)
+    if not stored:
+        raise UsageError(f"no agent of {directory} has a sandbox", hint="start it with --sandbox")
+    if agent is None and len(stored) == 1:
+        (agent,) = stored
+    if agent not in stored:
+        raise UsageError(f"--agent must name an agent with a sandbox: {', '.join(stored)}")
+    return strictjson.parse(SandboxPlan, files.read_text(stored[agent]))
+
+
+def build_login_command(plan: SandboxPlan) -> list[str]:
+    arguments = LOGINS.get(Path(plan.program).name)
+    if arguments is None:
+        raise UsageError("--login is for the presets", hint="give the login command after --")
+    return [plan.program, *arguments]
+
+
+def execute_inside(plan: SandboxPlan, command: Sequence[str]) -> NoReturn:
+    sandbox, directory = Sandbox(plan), plan.workplaces[0]
+    search_path = os.environ.get("PATH", os.defpath)
+    if "/" not in command[0] and shutil.which(command[0]) is None:
+        raise UsageError(f"cannot run {command[0]!r}: no such executable")
+    sandbox.check()
+    prefix = sandbox.build_prefix(command, search_path, directory, Grant([directory]))
+    names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
+    variables = {name: os.environ[name] for name in names if name in os.environ}
+    os.execve(prefix[0], [*prefix, *command], variables | sandbox.variables | {"NO_BROWSER": "1"})
+
+
+def main(argv: Sequence[str]) -> int:
+    parser = argparse.ArgumentParser(
+        prog=f"{hints.program()} sandbox",
+        description="Run a command in an agent's sandbox, with its private home.",
+        allow_abbrev=False,
+    )
+    add = parser.add_argument
+    add("--dir", type=Path, help="default: the deployment of this directory, or the service")
+    add("--agent", metavar="NAME", help="default: the only one with a sandbox")
+    add("--login", action="store_true", help="log a preset's agent in with a subscription")
+    add("command", nargs="*", metavar="COMMAND", help="put -- before it")
+    try:
+        given = parser.parse_args(argv)
+        if given.login == bool(given.command):
+            parser.error("expected either --login or -- COMMAND")
+        plan = read_plan(find_deployment(given.dir), given.agent)
+        execute_inside(plan, given.command or build_login_command(plan))
+    except SystemExit as error:
+        return 64 if error.code else 0
+    except (CorralError, OSError) as error:
+        print(f"sandbox: {str(error).removeprefix('sandbox: ')}", file=sys.stderr)
+        return getattr(error, "exit_code", 74)
