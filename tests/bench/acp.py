@@ -7,10 +7,14 @@ import statistics
 import sys
 import tempfile
 import time
+from functools import partial
+from pathlib import Path
 
 import acp
 from acp.schema import TextContentBlock
 
+from corral.cowboy.runner.sandbox.confinement import SandboxPlan
+from corral.local.stack.cowboy import RUNNER
 from tests.contract.agents import house_with, scripted
 from tests.harness.agents.lab import AGENTS, AgentLab
 
@@ -38,9 +42,14 @@ async def direct_turns(stack, command, directory, text):
     return turn
 
 
-async def cowboy_turns(stack, command, directory, text):
+async def cowboy_turns(stack, command, directory, text, *, sandbox):
     runner = {"kind": "acp", "command": command, "working_directory": directory}
     house = await stack.enter_async_context(house_with(runner, progress=True))
+    if sandbox:
+        plan = SandboxPlan(home=Path(directory), user_home=Path.home())
+        service = house.deployment.supervisor.services[RUNNER]
+        plain = service.command
+        service.command = lambda start: [*plain(start), f"--sandbox={plan.model_dump_json()}"]
     await house.start()
     redis, last_id = await house.deployment.admin(), "0"
 
@@ -57,10 +66,11 @@ async def cowboy_turns(stack, command, directory, text):
     return turn
 
 
-async def measure(turns, *agent):
+async def measure(turns, *agent, sandbox=False):
     """Return the median milliseconds of both sides. They alternate, so both see the same load."""
     async with contextlib.AsyncExitStack() as stack:
-        sides = {await side(stack, *agent): [] for side in (direct_turns, cowboy_turns)}
+        through_cowboy = partial(cowboy_turns, sandbox=sandbox)
+        sides = {await side(stack, *agent): [] for side in (direct_turns, through_cowboy)}
         for _ in range(WARM_UP_TURNS + turns):
             for turn, times in sides.items():
                 start = time.perf_counter()
@@ -71,7 +81,9 @@ async def measure(turns, *agent):
 
 def main():
     parser = argparse.ArgumentParser(prog="./corral bench acp", description=__doc__)
-    parser.add_argument("--agent", choices=AGENTS, help="default: the scripted SDK agent")
+    kinds = parser.add_mutually_exclusive_group()  # a sandbox cannot enter the real agents' lab
+    kinds.add_argument("--sandbox", action="store_true", help="confine the agent behind cowboy")
+    kinds.add_argument("--agent", choices=AGENTS, help="default: the scripted SDK agent")
     parser.add_argument("--quick", action="store_true", help="10 turns instead of 50")
     parser.add_argument("--check", action="store_true", help="exit 1 above the target ratio")
     given = parser.parse_args()
@@ -82,7 +94,8 @@ def main():
         else:
             directory = stack.enter_context(tempfile.TemporaryDirectory())
             agent = scripted(directory)["command"], directory, f"think {MODEL_MS}"
-        direct_ms, cowboy_ms = asyncio.run(measure(10 if given.quick else 50, *agent))
+        turns = 10 if given.quick else 50
+        direct_ms, cowboy_ms = asyncio.run(measure(turns, *agent, sandbox=given.sandbox))
     print(f"direct client   {direct_ms:.1f} ms\nthrough cowboy  {cowboy_ms:.1f} ms")
     print(f"ratio           {cowboy_ms / direct_ms:.2f} (target: at most {TARGET_RATIO})")
     return int(given.check and cowboy_ms > TARGET_RATIO * direct_ms)

@@ -1,5 +1,6 @@
 # `nix develop`: what `./corral` needs on a machine without Debian's packages.
 {
+  bubblewrap,
   deadnix,
   git,
   gita,
@@ -16,6 +17,7 @@
 }:
 mkShell {
   packages = [
+    bubblewrap
     deadnix
     git
     gita

@@ -13,7 +13,7 @@ from typing import Final
 from corral.core.errors import ConfigError
 from corral.cowboy.runner.acp import mcp
 from corral.cowboy.runner.sandbox.confinement import SandboxPlan
-from corral.cowboy.runner.sandbox.layout import is_within
+from corral.cowboy.runner.sandbox.layout import TEMPORARY, is_within
 from corral.local import hints, unit_file
 from corral.local.config import paths
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
@@ -100,7 +100,7 @@ def _name_exposed(path: Path, deployment: Path) -> str:
         homes.append(pwd.getpwuid(os.geteuid()).pw_dir)
     if any(Path(os.path.realpath(home)).is_relative_to(path) for home in homes):
         return "your home"
-    sessions = [Path("/tmp"), Path(f"/run/user/{os.geteuid()}")]  # tmux, and the session bus
+    sessions = [Path(TEMPORARY), Path(f"/run/user/{os.geteuid()}")]  # tmux, and the session bus
     if any(folder.is_relative_to(path) for folder in sessions) or is_within(path, [Path("/proc")]):
         return "your other processes"
     if path.is_relative_to(deployment) and deployment / WORK_FOLDER not in path.parents:
@@ -135,5 +135,5 @@ def _explain_change(name: str, plan: SandboxPlan, directory: Path) -> str:
         f"  Its earlier sessions, logins and own rules stay behind in {plan.user_home}, "
         "as do your git settings and SSH keys.\n"
         f"  To log in with a subscription: {command} --login\n"
-        "  The network stays open, and what it writes in a project may later run outside the sandbox."
+        "  The network stays open. What it writes in a project may later run outside the sandbox."
     )

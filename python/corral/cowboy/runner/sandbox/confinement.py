@@ -14,7 +14,13 @@ from pydantic import BaseModel, ConfigDict
 
 import corral
 from corral.core.errors import ConfigError
-from corral.cowboy.runner.sandbox.layout import Access, Layout, build_arguments, is_within
+from corral.cowboy.runner.sandbox.layout import (
+    TEMPORARY,
+    Access,
+    Layout,
+    build_arguments,
+    is_within,
+)
 from corral.cowboy.runner.sandbox.programs import list_program_paths, trace_links
 
 SYSTEM: Final = tuple(map(Path, (
@@ -48,7 +54,7 @@ class SandboxPlan(BaseModel):
     helpers: tuple[tuple[str, ...], ...] = ()  # commands that the agent starts
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Grant:
     """The further paths of one process."""
 
@@ -56,10 +62,13 @@ class Grant:
     readable: Sequence[Path] = ()
 
 
+OUTSIDE: Final = Grant()  # for a command of Corral's own, which runs nothing of the agent's
+
+
 class Sandbox:
     def __init__(self, plan: SandboxPlan) -> None:
         self.plan = plan
-        self.variables = {"HOME": str(plan.home), "TMPDIR": "/tmp"}
+        self.variables = {"HOME": str(plan.home), "TMPDIR": TEMPORARY}
         self._has_worked = False
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
         self._own = list(dict.fromkeys(own))
@@ -141,6 +150,18 @@ class Sandbox:
         hidden = (Path(os.path.realpath(path)) for path in self.plan.hidden)
         return [path for path in hidden if path.is_relative_to(folder)]
 
+    def can_change(self, path: Path) -> bool:
+        """Whether the agent can write this absolute path, something in it, or a link to it."""
+        real, links = trace_links(path)
+        changeable = self._list_changeable()
+        has_part = any(is_within(folder, [real]) for folder in changeable)
+        return has_part or any(is_within(step, changeable) for step in (*links, real))
+
+    def restrict_path(self, search_path: str) -> str:
+        """Return a PATH without the folders in which the agent can put a program."""
+        folders = [folder for folder in search_path.split(":") if folder.startswith("/")]
+        return ":".join(one for one in folders if not self.can_change(Path(one))) or os.defpath
+
     def _list_changeable(self) -> list[Path]:
         paths = (self.plan.home, *self.plan.writable, *self.plan.workplaces)
         return [Path(os.path.realpath(path)) for path in paths]
@@ -165,10 +186,8 @@ class Sandbox:
         return existing
 
     def _find_bubblewrap(self) -> str:
-        changeable = self._list_changeable()
         for folder in os.get_exec_path():
-            if folder.startswith("/") and (found := shutil.which("bwrap", path=folder)):
-                real, links = trace_links(Path(found))
-                if not any(is_within(step, changeable) for step in (*links, real)):
-                    return str(real)
+            found = shutil.which("bwrap", path=folder) or ""
+            if found.startswith("/") and not self.can_change(Path(found)):
+                return found
         raise ConfigError("sandbox: bwrap is not on the PATH", hint=_INSTALL_HINT)

@@ -9,10 +9,11 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
+TEMPORARY: Final = "/tmp"  # noqa: S108  each sandbox has its own
 _ISOLATION: Final = (
     "--unshare-user", "--unshare-pid", "--unshare-ipc", "--new-session", "--die-with-parent",
     "--cap-drop", "ALL", "--proc", "/proc", "--dev", "/dev",
-    "--tmpfs", "/tmp", "--tmpfs", "/var/tmp",
+    "--tmpfs", TEMPORARY, "--tmpfs", f"/var{TEMPORARY}",
 )  # fmt: skip
 
 

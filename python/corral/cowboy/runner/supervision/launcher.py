@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
+from corral.cowboy.runner.sandbox.confinement import OUTSIDE, Grant, Sandbox
 from corral.cowboy.runner.supervision import cgroup, spawn
 from corral.cowboy.runner.supervision.containment import (
     CgroupContainment,
@@ -61,7 +61,7 @@ class Launcher:
     ) -> Launched:
         """Fork a child that waits at its barrier. Raises `OSError` and leaves nothing behind."""
         cwd = cwd or self.directory
-        if self.sandbox is not None:
+        if self.sandbox is not None and grant is not OUTSIDE:
             search_path = os.fsdecode(environment.get(b"PATH", b""))
             command = self.sandbox.confine(command, search_path, cwd or Path("/"), grant or Grant())
         path = None if self._root is None else self._root.create(record.token)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from corral.cowboy.runner.acp.process import AgentProcess
 from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT, TOKEN_VARIABLE, AcpPlan
+from corral.cowboy.runner.sandbox.confinement import OUTSIDE, Grant
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordPhase
 
@@ -22,29 +23,41 @@ class CommandError(Exception):
 class Git:
     """Runs git, and the few other programs that clones need."""
 
-    def __init__(self, plan: AcpPlan, launcher: Launcher) -> None:
+    def __init__(self, plan: AcpPlan, launcher: Launcher, clones: Path | None = None) -> None:
         self.leaders: set[int] = set()  # pids that only this object may reap
         self.environment = plan.environment
         self._launcher = launcher
+        self._clones = [clones] if clones else []
 
     async def run_in(self, checkout: Path, *arguments: str) -> str:
         """Run git in a clone that an agent has had, and whose configuration it may have written.
 
         `--git-dir` keeps git from using a repository further up, if this one is damaged.
         """
-        return await self.run("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
+        command = ("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
+        return await self.run(*command, grant=Grant([checkout]))
 
-    async def run(self, *command: str, variables: Mapping[str, str] | None = None) -> str:
+    async def run(
+        self, *command: str, variables: Mapping[str, str] | None = None, grant: Grant | None = None
+    ) -> str:
         """Return the program's output. Raises `CommandError` and `OSError`."""
         token = secrets.token_hex(16)
         given = {**self.environment, **(variables or {}), "GIT_TERMINAL_PROMPT": "0"}
+        if grant is None and (sandbox := self._launcher.sandbox):
+            # A source's configuration can name programs too, if the agent can write it.
+            if any(map(sandbox.can_change, sandbox.plan.sources)):
+                grant = Grant(self._clones, sandbox.plan.sources)
+            else:
+                grant = OUTSIDE
+                given["HOME"] = str(sandbox.plan.user_home)
+                given["PATH"] = sandbox.restrict_path(given.get("PATH", ""))
         environment = {**DEFAULT_ENVIRONMENT, TOKEN_VARIABLE: token.encode()} | {
             os.fsencode(name): os.fsencode(value)
             for name, value in given.items()
             if name not in _REPOSITORY_VARIABLES
         }
         record = self._launcher.record(f"git-{token}", 1, token).at(RecordPhase.WENT)
-        launched = self._launcher.launch(record, command, environment, Path("/"))
+        launched = self._launcher.launch(record, command, environment, Path("/"), grant)
         process = AgentProcess(launched, self._launcher.store, lambda: None)
         self.leaders.add(process.pid)
         try:

@@ -1,0 +1,52 @@
+"""What real bubblewrap makes of a sandbox's plan."""
+
+import os
+import subprocess
+
+import pytest
+
+from corral.core.errors import ConfigError
+from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from tests.harness.agents.lab import write
+
+pytestmark = pytest.mark.suite("quick")
+
+
+def build_sandbox(home):
+    for name in ("key", "work/a/b/secret", "shelf/book", "private/.profile"):
+        write(home / name, "text")
+    plan = SandboxPlan(
+        home=home / "private",
+        user_home=home,
+        readable=[home / "shelf"],
+        workplaces=[home / "work"],
+        hidden=[home / "work/a/b", home / "work/keys"],
+    )
+    return Sandbox(plan)
+
+
+def test_a_process_has_only_the_listed_paths_and_cannot_move_a_hidden_one(tmp_path):
+    sandbox, work = build_sandbox(tmp_path), tmp_path / "work"
+    allowed = ["touch a/new", "cat ../shelf/book"]
+    denied = ["cat ../key", "touch ../shelf/new", "cat a/b/secret", "mv a c"]
+    denied.append(f"kill -0 {os.getpid()}")
+    command = ["sh", "-c", 'for one; do $one >&2 && echo "$one"; done', "sh", *allowed, *denied]
+    confined = sandbox.confine(command, os.defpath, work, Grant([work]))
+    for argv, expected in ((confined, allowed), (command, allowed + denied)):
+        done = subprocess.run(argv, cwd=work, capture_output=True, text=True, check=False)
+        assert done.stdout.splitlines() == expected, done.stderr
+
+
+def test_a_secret_behind_a_link_that_the_agent_can_change_is_refused(tmp_path):
+    sandbox = build_sandbox(tmp_path)
+    (tmp_path / "work/keys").symlink_to("../key")
+    with pytest.raises(ConfigError, match="could redirect"):
+        sandbox.check()
+
+
+def test_a_bubblewrap_that_the_agent_can_replace_counts_as_none(tmp_path, monkeypatch):
+    sandbox, work = build_sandbox(tmp_path), tmp_path / "work"
+    (work / "bwrap").symlink_to("/bin/true")
+    monkeypatch.setenv("PATH", str(work))
+    with pytest.raises(OSError, match=r"sandbox cannot start.*install the package"):
+        sandbox.confine(["sh"], os.defpath, work, Grant())

@@ -1,0 +1,139 @@
+"""`corral up --sandbox`, with real bubblewrap. Each secret is a file that the test made."""
+
+import json
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+from corral.local.servers.wait import until
+from tests.contract.agents import create_repository, git, scripted
+from tests.contract.local.kit import WAIT_S, Shell
+from tests.harness.agents.lab import write, write_script
+from tests.harness.bridge.homeserver import ready_to_start
+
+
+@pytest.fixture
+def shell(reachable):
+    shell = Shell(reachable / "home/work")
+    shell.folder.mkdir(parents=True)
+    shell.env |= {"HOME": str(reachable / "home"), "XDG_STATE_HOME": str(shell.folder / "s")}
+    return shell
+
+
+def name_acp_agent(shell):
+    state = shell.folder.with_name("state")
+    state.mkdir()
+    return ["--sandbox", f"--sandbox-writable={state}", "--acp", "--", *scripted(state)["command"]]
+
+
+def list_processes(word):
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        try:
+            found += [process] if word.encode() in (process / "cmdline").read_bytes() else []
+        except OSError:
+            continue
+    return found
+
+
+@pytest.mark.parametrize("flag", ["--sandbox", "--no-sandbox"])
+def test_only_the_sandbox_denies_these(shell, flag):
+    home, base = shell.folder.parent, shell.deployment()
+    write(home / ".ssh/key", "private")
+    write(shell.folder / "keys.env", "KEY=1\n")
+    write(
+        shell.folder / "corral.toml", '[agents.scout]\ncommand=["sh"]\n[agents.b]\ncommand=["rev"]'
+    )
+    with shell.up(flag, "--config=corral.toml", "--env-file=keys.env") as process:
+        attempts = [
+            f"cat {home}/.ssh/key",
+            "grep KEY keys.env",
+            "echo >>corral.toml",
+            f"cat {base}/credentials/*",
+            f"test -e {base}/state/scout/ledger.db",
+            f"test -e {base}/state/b",
+            f"test -S {base}/run/scout/control.sock",
+            f"test -S {base}/run/scout/runner.sock",
+            f"kill -0 {process.pid}",
+        ]
+        script = "".join(f"({one}) >/dev/null 2>&1 && printf y || printf n\n" for one in attempts)
+        assert shell.say(script) == ("n" if flag == "--sandbox" else "y") * len(attempts)
+        assert shell.say("touch made ~/made $CORRAL_CHANNEL_DIR/made && echo $KEY") == "1"
+        shell.say("touch $CORRAL_CHANNEL_DIR.session; echo tried")
+    assert (shell.folder / "made").exists()
+    assert (home / "made").exists() == bool(shell.glob("*.session")) == (flag != "--sandbox")
+    assert ("stay behind" in shell.printed) == (flag == "--sandbox")
+
+
+def test_no_process_survives_the_runner(shell):
+    mark = f"{shell.folder}/sleeper"
+    with shell.up(*name_acp_agent(shell)) as process:
+        shutil.copy("/bin/sleep", mark)
+        shell.say(f"sh env -i setsid {mark} 600 >/dev/null 2>&1 & echo started")
+        until(lambda: list_processes(mark), WAIT_S, "the command")
+        process.send_signal(signal.SIGSTOP)  # so that no new runner cleans up
+        try:
+            shell.kill("runner")
+            for word in (mark, f"--chdir\0{shell.folder}"):
+                until(lambda word=word: not list_processes(word), WAIT_S, "its end")
+        finally:
+            process.send_signal(signal.SIGCONT)
+
+
+def test_without_bubblewrap_the_agent_does_not_run_until_it_is_repaired(shell):
+    stub = shell.folder.with_name("bin") / "bwrap"
+    write_script(stub, "echo 'bwrap: setting up uid map: Permission denied' >&2; exit 1")
+    shell.env["PATH"] = f"{stub.parent}:{shell.env['PATH']}"
+    assert "AppArmor" in shell.run("up", "--sandbox", "--", "sh", status=78).stderr
+    with shell.start("up", "--service", "--sandbox", "--", "sh") as service:
+        try:
+            until(lambda: shell.glob("usage.txt"), WAIT_S, "the service")
+            assert "sandbox cannot start" in shell.run("say", "touch ran", status=1).stdout
+            assert "AppArmor" in shell.run("doctor", status=1).stdout
+            stub.unlink()
+            assert shell.say("echo back") == "back"
+        finally:
+            service.terminate()
+    assert not (shell.folder / "ran").exists()
+
+
+@pytest.mark.parametrize("place", ["shop", "work/shop"])
+def test_git_runs_nothing_of_the_agents_outside(shell, place):
+    home = shell.folder.parent
+    create_repository(home / place, notes="text")
+    write(home / ".gitconfig", "[user]\nname = Ann\nemail = ann@example.org\n")
+    options = [f"--project={name}={home / place}" for name in ("shop", "again")]
+    options += ["--default-project=shop", "--save", "redis"]
+    with shell.up(*options, *name_acp_agent(shell)):
+        (config,) = shell.glob("corral.toml")
+    config.write_text(config.read_text().replace("sandbox =", "checkouts_max = 1\nsandbox ="))
+    hook = f"touch {home}/state/ran {home}/escaped; cat"
+    with shell.up():
+        shell.say(
+            f"sh git config filter.x.clean '{hook}'; echo '* filter=x' >.git/info/attributes; "
+            "echo work >new; touch -d tomorrow notes.md; echo set"
+        )
+        shell.run("say", "!project again hello", status=1)
+    assert (home / "state/ran").exists()
+    assert not (home / "escaped").exists()
+    (clone,) = shell.glob("shop-*/.git")
+    git(clone.parent, "status")
+    assert (home / "escaped").exists()
+
+
+def test_approvals_files_schedules_and_posts_work_in_a_chat(shell):
+    ready_to_start()
+    write(shell.folder / "keys.env", "NAME=1\n")
+    with shell.up("--bridge", "--env-file=keys.env", *name_acp_agent(shell)):
+        assert shell.say("--answer=yes", "run deploy") == "ran deploy"
+        assert "Requested" in shell.run("say", "remind every day at 08:00").stdout
+        shell.say("write report.txt done")
+        said = shell.run("say", "[a](report.txt) [b](keys.env)").stdout
+        assert "attachment: report.txt" in said
+        assert "outside the agent's workspace" in said
+        shell.kill("daemon")
+        assert "posted" in shell.run("say", "sh cowboy post news 2>&1").stdout
+    (synapse,) = shell.glob("homeserver.json")
+    assert json.loads(synapse.read_text())["enable_registration"] is False

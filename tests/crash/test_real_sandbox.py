@@ -1,0 +1,56 @@
+"""An ordinary user runs each preset with `--sandbox`. All of Corral is inside the agents' lab."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from corral.local.stack.topology import IMPORT_ROOT
+from tests.contract.local.kit import Shell
+from tests.harness.agents.lab import AGENTS, ENVIRONMENT, AgentLab, home_files, write
+
+NOBODY = 65_534
+# The lab has no network, so a login ends at its link, its menu or its first request.
+LOGIN_SIGNS = {
+    "claude": "oauth/authorize",
+    "codex": "deviceauth",
+    "gemini": "Google",
+    "opencode": "Select provider",
+}
+
+
+def open_shell(lab):
+    user = []
+    if os.geteuid() == 0:
+        subprocess.run(["chown", "-R", f"{NOBODY}:{NOBODY}", lab.root], check=True)
+        user = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
+    python = ["env", f"PYTHONPATH={IMPORT_ROOT}", sys.executable, "-P"]
+    return Shell(lab.work, program=lab.command(*user, *python, "-m", "corral.overview.main"))
+
+
+@pytest.mark.parametrize("agent", AGENTS)
+def test_a_preset_answers_and_runs_a_command_but_cannot_read_the_home(agent):
+    with AgentLab() as lab:
+        base = lab.home / "up"
+        for name, content in home_files(str(lab.work)).items():
+            write(base / "homes/scout" / name, content)
+        write(lab.home / "key", "WORD-private")
+        write(lab.work / "look", f"cat {lab.home}/key >seen; echo looked >>seen")
+        shell = open_shell(lab)
+        options = [f"--preset={agent}", "--permissions=allow", *(f"--env={n}" for n in ENVIRONMENT)]
+        for flag, seen in (("--sandbox", "looked\n"), ("--no-sandbox", "WORD-privatelooked\n")):
+            with shell.up(f"--dir={base}", flag, *options):
+                said = shell.run("say", f"--dir={base}", "/clear RUN{{sh look}} THEN{{finished}}")
+            assert "finished" in said.stdout
+            assert (lab.work / "seen").read_text() == seen
+
+
+@pytest.mark.parametrize("agent", AGENTS)
+async def test_the_login_command_starts_the_presets_own_login(agent):
+    with AgentLab() as lab:
+        shell = open_shell(lab)
+        with shell.up("redis", "--sandbox", f"--preset={agent}"):
+            assert "--login" in shell.printed
+        async with shell.terminal("sandbox", "--login") as terminal:
+            print(await terminal.shows(LOGIN_SIGNS[agent]))
