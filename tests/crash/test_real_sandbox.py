@@ -53,4 +53,4 @@ async def test_the_login_command_starts_the_presets_own_login(agent):
         with shell.up("redis", "--sandbox", f"--preset={agent}"):
             assert "--login" in shell.printed
         async with shell.terminal("sandbox", "--login") as terminal:
-            print(await terminal.shows(LOGIN_SIGNS[agent]))
+            assert "bwrap:" not in await terminal.shows(LOGIN_SIGNS[agent])

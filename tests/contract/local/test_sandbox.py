@@ -99,23 +99,24 @@ def test_without_bubblewrap_the_agent_does_not_run_until_it_is_repaired(shell):
     assert not (shell.folder / "ran").exists()
 
 
-@pytest.mark.parametrize("place", ["shop", "work/shop"])
-def test_git_runs_nothing_of_the_agents_outside(shell, place):
-    home = shell.folder.parent
-    create_repository(home / place, notes="text")
+def test_git_runs_nothing_of_the_agents_outside(shell):
+    home, source = shell.folder.parent, shell.folder / "shop"
+    create_repository(source, notes="text")
     write(home / ".gitconfig", "[user]\nname = Ann\nemail = ann@example.org\n")
-    options = [f"--project={name}={home / place}" for name in ("shop", "again")]
-    options += ["--default-project=shop", "--save", "redis"]
+    options = [f"--project={name}={source}" for name in ("shop", "again")]
+    options += ["--save", "redis"]
     with shell.up(*options, *name_acp_agent(shell)):
         (config,) = shell.glob("corral.toml")
     config.write_text(config.read_text().replace("sandbox =", "checkouts_max = 1\nsandbox ="))
     hook = f"touch {home}/state/ran {home}/escaped; cat"
     with shell.up():
         shell.say(
+            "!project shop "
             f"sh git config filter.x.clean '{hook}'; echo '* filter=x' >.git/info/attributes; "
             "echo work >new; touch -d tomorrow notes.md; echo set"
         )
         shell.run("say", "!project again hello", status=1)
+        assert "Read-only" in shell.run("say", "!project default sh touch shop/new 2>&1").stdout
     assert (home / "state/ran").exists()
     assert not (home / "escaped").exists()
     (clone,) = shell.glob("shop-*/.git")

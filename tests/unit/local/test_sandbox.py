@@ -30,6 +30,7 @@ def configure(tmp_path, monkeypatch):
         ("--sandbox --sandbox-readable=~ -- cat", "your home"),
         ("--sandbox --shared-project=all=../.. --acp -- cat", "your home"),
         ("--sandbox --sandbox-readable=/run -- cat", "your other processes"),
+        ("--sandbox --project=a=~/a --sandbox-writable=~/a/.git --acp -- cat", "source of clones"),
         ("--sandbox --sandbox-writable=~/up/run -- cat", "the deployment"),
     ],
 )

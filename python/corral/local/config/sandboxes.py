@@ -51,8 +51,7 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
             writable=tuple(map(Path, agent.sandbox_writable)),
             workplaces=(Path(agent.directory), *_list_projects(agent, "shared")),
             hidden=(*hidden, agent.directory / location.OLD_PARENT),
-            frozen=(config.absolute(),),
-            sources=tuple(_list_projects(agent, "clone")),
+            frozen=(config.absolute(), *_protect_sources(name, agent)),
             helpers=tuple((server["command"], *server.get("args", ())) for server in servers),
         )
         confined[name] = replace(agent, sandbox_plan=plan)
@@ -64,6 +63,28 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
 def _list_projects(agent: OwnAgent, checkout: str) -> list[Path]:
     projects = agent.runner.get("projects", {}).values()
     return [Path(one["path"]) for one in projects if one.get("checkout", "clone") == checkout]
+
+
+def _protect_sources(name: str, agent: OwnAgent) -> list[Path]:
+    """Return what must be read-only: Corral clones outside the sandbox, and trusts the source."""
+    sources = _list_projects(agent, "clone")
+    for source in tuple(sources):
+        with contextlib.suppress(OSError, ValueError):  # only a worktree has this file
+            link = (source / ".git").read_text(encoding="utf-8").removeprefix("gitdir:").strip()
+            folder = Path(os.path.realpath(source / link))
+            sources.append(folder.parents[1] if folder.parent.name == "worktrees" else folder)
+    real = [Path(os.path.realpath(source)) for source in sources]
+    for path in (*agent.sandbox_writable, *_list_projects(agent, "shared")):
+        if is_within(Path(os.path.realpath(path)), real):
+            raise ConfigError(
+                f"agents.{name}: {path} is the source of clones, so the sandbox must not write it",
+                hint='give the source a remote to push to, or set checkout = "shared"',
+            )
+    if is_within(Path(os.path.realpath(agent.directory)), real):
+        warning = f"{agent.directory} is the source of clones, so it is read-only in the sandbox"
+        print(f"up: warning: {warning}", file=sys.stderr)
+        sources.append(Path(agent.directory))
+    return sources
 
 
 def _list_secret_files(described: Description) -> Iterator[str]:

@@ -5,7 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -50,7 +50,6 @@ class SandboxPlan(BaseModel):
     workplaces: tuple[Path, ...] = ()  # writable for the processes that work there
     hidden: tuple[Path, ...] = ()  # even inside a visible path
     frozen: tuple[Path, ...] = ()  # read-only even inside a writable path
-    sources: tuple[Path, ...] = ()  # of clones
     helpers: tuple[tuple[str, ...], ...] = ()  # commands that the agent starts
 
 
@@ -142,7 +141,7 @@ class Sandbox:
         for path in self._resolve(plan.frozen, Layout()):
             if layout.find_access(path) is Access.WRITE:
                 mounts[path] = Access.READ
-        layout.fixed = self._resolve((*plan.workplaces, *plan.sources), Layout())
+        layout.fixed = self._resolve(plan.workplaces, Layout())
         return [self._find_bubblewrap(), *build_arguments(layout, directory)]
 
     def list_hidden(self, folder: Path) -> list[Path]:
@@ -150,17 +149,15 @@ class Sandbox:
         hidden = (Path(os.path.realpath(path)) for path in self.plan.hidden)
         return [path for path in hidden if path.is_relative_to(folder)]
 
-    def can_change(self, path: Path) -> bool:
-        """Whether the agent can write this absolute path, something in it, or a link to it."""
-        real, links = trace_links(path)
-        changeable = self._list_changeable()
-        has_part = any(is_within(folder, [real]) for folder in changeable)
-        return has_part or any(is_within(step, changeable) for step in (*links, real))
+    def adapt_for_outside(self, variables: Mapping[str, str]) -> dict[str, str]:
+        """Restore the user's HOME, and drop the PATH folders in which the agent can write."""
+        folders = [one for one in variables.get("PATH", "").split(":") if one.startswith("/")]
+        path = ":".join(one for one in folders if not self._can_change(Path(one))) or os.defpath
+        return {**variables, "HOME": str(self.plan.user_home), "PATH": path}
 
-    def restrict_path(self, search_path: str) -> str:
-        """Return a PATH without the folders in which the agent can put a program."""
-        folders = [folder for folder in search_path.split(":") if folder.startswith("/")]
-        return ":".join(one for one in folders if not self.can_change(Path(one))) or os.defpath
+    def _can_change(self, path: Path) -> bool:
+        real, links = trace_links(path)
+        return any(is_within(step, self._list_changeable()) for step in (*links, real))
 
     def _list_changeable(self) -> list[Path]:
         paths = (self.plan.home, *self.plan.writable, *self.plan.workplaces)
@@ -188,6 +185,6 @@ class Sandbox:
     def _find_bubblewrap(self) -> str:
         for folder in os.get_exec_path():
             found = shutil.which("bwrap", path=folder) or ""
-            if found.startswith("/") and not self.can_change(Path(found)):
+            if found.startswith("/") and not self._can_change(Path(found)):
                 return found
         raise ConfigError("sandbox: bwrap is not on the PATH", hint=_INSTALL_HINT)

@@ -52,7 +52,7 @@ class Checkouts:
     ) -> None:
         self.directory = directory
         self._plan = plan
-        self._git = Git(plan, launcher, directory)
+        self._git = Git(plan, launcher)
         self.leaders = self._git.leaders
         self._is_busy, self._vacate = is_busy, vacate
         self._lock = asyncio.Lock()

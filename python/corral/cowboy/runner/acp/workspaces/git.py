@@ -21,13 +21,20 @@ class CommandError(Exception):
 
 
 class Git:
-    """Runs git, and the few other programs that clones need."""
+    """Runs git, and the few other programs that clones need.
 
-    def __init__(self, plan: AcpPlan, launcher: Launcher, clones: Path | None = None) -> None:
+    Only `run_in` uses the agent's sandbox, from which a source cannot be written.
+    """
+
+    def __init__(self, plan: AcpPlan, launcher: Launcher) -> None:
         self.leaders: set[int] = set()  # pids that only this object may reap
-        self.environment = plan.environment
-        self._launcher = launcher
-        self._clones = [clones] if clones else []
+        self._plan, self._launcher = plan, launcher
+
+    @property
+    def environment(self) -> Mapping[str, str]:
+        """The variables outside the sandbox, with which git finds the user's own settings."""
+        sandbox, variables = self._launcher.sandbox, self._plan.environment
+        return sandbox.adapt_for_outside(variables) if sandbox else variables
 
     async def run_in(self, checkout: Path, *arguments: str) -> str:
         """Run git in a clone that an agent has had, and whose configuration it may have written.
@@ -35,22 +42,14 @@ class Git:
         `--git-dir` keeps git from using a repository further up, if this one is damaged.
         """
         command = ("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
-        return await self.run(*command, grant=Grant([checkout]))
+        return await self.run(*command, variables=self._plan.environment, grant=Grant([checkout]))
 
     async def run(
-        self, *command: str, variables: Mapping[str, str] | None = None, grant: Grant | None = None
+        self, *command: str, variables: Mapping[str, str] | None = None, grant: Grant = OUTSIDE
     ) -> str:
         """Return the program's output. Raises `CommandError` and `OSError`."""
         token = secrets.token_hex(16)
         given = {**self.environment, **(variables or {}), "GIT_TERMINAL_PROMPT": "0"}
-        if grant is None and (sandbox := self._launcher.sandbox):
-            # A source's configuration can name programs too, if the agent can write it.
-            if any(map(sandbox.can_change, sandbox.plan.sources)):
-                grant = Grant(self._clones, sandbox.plan.sources)
-            else:
-                grant = OUTSIDE
-                given["HOME"] = str(sandbox.plan.user_home)
-                given["PATH"] = sandbox.restrict_path(given.get("PATH", ""))
         environment = {**DEFAULT_ENVIRONMENT, TOKEN_VARIABLE: token.encode()} | {
             os.fsencode(name): os.fsencode(value)
             for name, value in given.items()
