@@ -3,6 +3,8 @@
 import json
 import shutil
 import signal
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -136,5 +138,7 @@ def test_approvals_files_schedules_and_posts_work_in_a_chat(shell):
         assert "outside the agent's workspace" in said
         shell.kill("daemon")
         assert "posted" in shell.run("say", "sh cowboy post news 2>&1").stdout
-    (synapse,) = shell.glob("homeserver.json")
-    assert json.loads(synapse.read_text())["enable_registration"] is False
+        port = json.loads(shell.glob("facts.json")[0].read_text())["synapse_port"]
+        with closing(HTTPConnection("127.0.0.1", port)) as synapse:
+            synapse.request("POST", "/_matrix/client/v3/register", "{}")
+            assert b"Registration has been disabled" in synapse.getresponse().read()
