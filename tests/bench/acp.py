@@ -8,14 +8,11 @@ import sys
 import tempfile
 import time
 from functools import partial
-from pathlib import Path
 
 import acp
 from acp.schema import TextContentBlock
 
-from corral.cowboy.runner.sandbox.confinement import SandboxPlan
-from corral.local.stack.cowboy import RUNNER
-from tests.contract.agents import house_with, scripted
+from tests.contract.agents import confine_runner, house_with, scripted
 from tests.harness.agents.lab import AGENTS, AgentLab
 
 MODEL_MS = 200
@@ -46,10 +43,7 @@ async def cowboy_turns(stack, command, directory, text, *, sandbox):
     runner = {"kind": "acp", "command": command, "working_directory": directory}
     house = await stack.enter_async_context(house_with(runner, progress=True))
     if sandbox:
-        plan = SandboxPlan(home=Path(directory), user_home=Path.home())
-        service = house.deployment.supervisor.services[RUNNER]
-        plain = service.command
-        service.command = lambda start: [*plain(start), f"--sandbox={plan.model_dump_json()}"]
+        confine_runner(house, directory)
     await house.start()
     redis, last_id = await house.deployment.admin(), "0"
 

@@ -5,7 +5,9 @@ import json
 import subprocess
 import sys
 import uuid
+from pathlib import Path
 
+from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.local.stack.cowboy import RUNNER
 from corral.local.testing import acp_scripted
 from tests.contract.kit import AGENT, PAIRS, House
@@ -23,6 +25,14 @@ def house_with(runner, arms=None, **settings):
     """A deployment whose only source, `a2a`, has this runner."""
     source = {"runner": runner, "on_interrupt": "notify", **settings}
     return House(PAIRS[0], only=("a2a",), changes={"a2a": source}, arms=arms)
+
+
+def confine_runner(house, home, **paths):
+    """Give the runner a sandbox, before it starts."""
+    plan = SandboxPlan(home=home, user_home=Path.home(), **paths)
+    service = house.deployment.supervisor.services[RUNNER]
+    plain = service.command
+    service.command = lambda start: [*plain(start), f"--sandbox={plan.model_dump_json()}"]
 
 
 async def replace_runner(house, runner):

@@ -7,9 +7,10 @@ import pytest
 
 from corral.core.errors import ConfigError
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from tests.contract.agents import Chat, confine_runner, files_of, scripted
+from tests.contract.cowboy.test_voice import speak
+from tests.contract.kit import PAIRS, House
 from tests.harness.agents.lab import write
-
-pytestmark = pytest.mark.suite("quick")
 
 
 def build_sandbox(home):
@@ -25,6 +26,7 @@ def build_sandbox(home):
     return Sandbox(plan)
 
 
+@pytest.mark.suite("quick")
 def test_a_process_has_only_the_listed_paths_and_cannot_move_a_hidden_one(tmp_path):
     sandbox, work = build_sandbox(tmp_path), tmp_path / "work"
     allowed = ["touch a/new", "cat ../shelf/book"]
@@ -37,6 +39,7 @@ def test_a_process_has_only_the_listed_paths_and_cannot_move_a_hidden_one(tmp_pa
         assert done.stdout.splitlines() == expected, done.stderr
 
 
+@pytest.mark.suite("quick")
 def test_a_secret_behind_a_link_that_the_agent_can_change_is_refused(tmp_path):
     sandbox = build_sandbox(tmp_path)
     (tmp_path / "work/keys").symlink_to("../key")
@@ -44,9 +47,36 @@ def test_a_secret_behind_a_link_that_the_agent_can_change_is_refused(tmp_path):
         sandbox.check()
 
 
+@pytest.mark.suite("quick")
 def test_a_bubblewrap_that_the_agent_can_replace_counts_as_none(tmp_path, monkeypatch):
     sandbox, work = build_sandbox(tmp_path), tmp_path / "work"
     (work / "bwrap").symlink_to("/bin/true")
     monkeypatch.setenv("PATH", str(work))
     with pytest.raises(OSError, match=r"sandbox cannot start.*install the package"):
         sandbox.confine(["sh"], os.defpath, work, Grant())
+
+
+async def test_voice_files_late_output_and_timeouts_work_inside(tmp_path):
+    home = tmp_path / "private"
+    home.mkdir()
+    write(tmp_path / "key", "text")
+    changes = {
+        "a2a": {"runner": scripted(home, transcriber=["sh"]), "late_output": True},
+        "chat": {"runner": {"kind": "exec", "command": ["sh"]}},
+        "echo": {"runner": {"kind": "exec", "command": ["sleep", "600"], "turn_timeout_s": 1}},
+    }
+    file = {"corral_attachments": '[{"name": "a.txt", "base64": "aGk="}]'}
+    async with House(PAIRS[0], changes=changes) as house:
+        confine_runner(house, home)
+        await house.start()
+        chat = Chat(house)
+        assert "Heard: “hidden”" in await speak(chat, f"cat {tmp_path}/key || echo hidden")
+        await chat.say(f"sh rm -r corral-attachments; ln -s {tmp_path} corral-attachments; echo x")
+        assert (await chat.say("sh cat corral-attachments/a.txt", **file)).content == b"hi"
+        assert not (tmp_path / "a.txt").exists()
+        await chat.say("later gate marked built")
+        (home / "gate").touch()
+        assert (await chat.late(1))[0].content == b"echo: built"
+        copy = "cp $CORRAL_ATTACHMENTS_DIR/* $CORRAL_OUTPUT_DIR"
+        assert files_of(await Chat(house, "chat").say(copy, **file)) == {"a.txt": b"hi"}
+        assert (await Chat(house, "echo").say("hi")).outcome == "timeout"

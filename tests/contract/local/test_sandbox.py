@@ -103,7 +103,11 @@ def test_without_bubblewrap_the_agent_does_not_run_until_it_is_repaired(shell):
 
 def test_git_runs_nothing_of_the_agents_outside(shell):
     home, source = shell.folder.parent, shell.folder / "shop"
+    write(home / "login.json", {"token": "private"})
+    (source / ".claude").mkdir(parents=True)
+    (source / ".claude/settings.local.json").symlink_to(home / "login.json")
     create_repository(source, notes="text")
+    write(source / ".claude/settings.json", {"permissions": {"deny": ["Read(x)"]}})
     write(home / ".gitconfig", "[user]\nname = Ann\nemail = ann@example.org\n")
     options = [f"--project={name}={source}" for name in ("shop", "again")]
     options += ["--save", "redis"]
@@ -117,6 +121,9 @@ def test_git_runs_nothing_of_the_agents_outside(shell):
             f"sh git config filter.x.clean '{hook}'; echo '* filter=x' >.git/info/attributes; "
             "echo work >new; touch -d tomorrow notes.md; echo set"
         )
+        assert shell.say("sh git config user.email") == "ann@example.org"
+        rules = shell.run("say", "sh cat .claude/settings.local.json").stdout
+        assert ("Read(x)" in rules, "private" in rules) == (True, False)
         shell.run("say", "!project again hello", status=1)
         assert "Read-only" in shell.run("say", "!project default sh touch shop/new 2>&1").stdout
     assert (home / "state/ran").exists()

@@ -74,7 +74,7 @@ def _protect_sources(name: str, agent: OwnAgent) -> list[Path]:
             folder = Path(os.path.realpath(source / link))
             sources.append(folder.parents[1] if folder.parent.name == "worktrees" else folder)
     real = [Path(os.path.realpath(source)) for source in sources]
-    for path in (*agent.sandbox_writable, *_list_projects(agent, "shared")):
+    for path in (*map(Path, agent.sandbox_writable), *_list_projects(agent, "shared")):
         if is_within(Path(os.path.realpath(path)), real):
             raise ConfigError(
                 f"agents.{name}: {path} is the source of clones, so the sandbox must not write it",

@@ -136,8 +136,8 @@ class Safeguards:
 
     def _merge_rules(self, root: Path, name: str) -> None:
         given = _read_object(root / name)
-        committed = _read_object(self._clone / name)
-        local = _read_object(self._clone / LOCAL_RULES)
+        committed = self._read_committed(name)
+        local = self._read_committed(LOCAL_RULES)
         before = json.dumps(local)
         for kind in _RULE_KINDS:
             rules = _list_rules(given, kind)
@@ -158,6 +158,11 @@ class Safeguards:
         ]
         if others:
             self.lost.append(f"{escape(', '.join(others))} in {name}")
+
+    def _read_committed(self, name: str) -> dict[str, Any]:
+        """A link that the agent has pushed must not copy a file into its sandbox."""
+        file = resolve(self._clone, name)
+        return _read_object(file) if file.is_relative_to(self._clone) else {}
 
     def _translate_rules(self, rules: list[str]) -> Iterator[str]:
         """A rule that names the source by its path must cover the same file in the clone."""
