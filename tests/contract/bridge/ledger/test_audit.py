@@ -60,7 +60,8 @@ def log(capsys: pytest.CaptureFixture[str]) -> Iterator[Log]:
 async def test_each_decision_and_effect_has_a_record(one_target: Target, log: Log) -> None:
     async with Bridge(one_target, limits=Limits(room_queue_capacity=2)) as bridge:
         await bridge.receive(mention("a", text="ask x"))
-        answer = bridge.world.rooms.answer(await bridge.wait_for_question(), "yes")
+        question = await bridge.wait_for_question()
+        answer = bridge.world.rooms.answer(question, "yes", reply_to=question.event_id)
         await bridge.receive(
             mention("b"), mention("c"), Refusal(mention("d"), "sender_not_allowed")
         )
