@@ -391,8 +391,10 @@ class Bridge:
         matrix = notices.ledger, notices.client, notices.directory
         loops: list[Loop] = [lambda: RoomNames(*matrix).run(active)]
         if settings.operator:
-            room = OperatorRoom(settings.operator, *matrix)
-            probes = Probes(settings, self.target, *matrix, lambda: self._list_problems(intake))
+            room = OperatorRoom(settings.operator, *matrix, self._accounts)
+            probes = Probes(
+                settings, self.target, *matrix, lambda: self._list_problems(intake), self._accounts
+            )
             watch = AlertWatch(
                 settings, notices.ledger, room, notices.wake.set, probes, self._outages
             )

@@ -1,6 +1,7 @@
 """`corral up --account`: check ordinary Matrix accounts before and after the bridge starts."""
 
 import argparse
+import asyncio
 import contextlib
 import getpass
 import json
@@ -8,7 +9,7 @@ import math
 import os
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -23,6 +24,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core import files
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, UnavailableError, UsageError
+from corral.core.settings import load
 from corral.local import cross_signing
 from corral.local.config import accounts
 from corral.local.config.description import Description
@@ -34,6 +36,7 @@ RECORD_FILE: Final = "accounts.json"  # the accounts with which the deployment h
 REQUEST_TIMEOUT_S: Final = 20.0
 FAILING_MAX_S: Final = 10.0  # how long a first sync may keep failing
 PASSWORD_PROBLEMS: Final = ("password_wrong", "password_unsupported", "credentials_unreadable")
+NOT_RECEIVING: Final = (*ADVICE, "sync_stalled")
 SHOWN_WARNINGS: Final = ("account_shared", "chat_not_opened", "person_unknown", "sync_gap")
 
 
@@ -124,22 +127,47 @@ async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_serv
         _warn(f"{error}; messages wait until then")
         return False
     if not is_service and await cross_signing.settle_keys(stack.base):
-        await _wait_for_invitations(stack)
+        await wait_for_invitations(stack.base)
     write_private(
         stack.base / RECORD_FILE, json.dumps({"ready": sorted({*known, *map(str, names)})})
     )
     if "sync_failing" in status.get("warnings", ()):
         _warn("the homeserver is unavailable; messages wait there, and the bridge keeps trying")
         return False
-    for finding in await check_accounts(stack.settings, _locate_ledger(stack)):
-        if finding.code in SHOWN_WARNINGS:
-            _warn(f"{finding.text} ({finding.hint})")
-    return True
+    problems = await list_problems(stack.base)
+    for finding in problems:
+        _warn(f"{finding.text} ({finding.hint})")
+    return can_receive(problems)
 
 
-async def _wait_for_invitations(stack: BridgeStack) -> None:
+async def list_problems(directory: Path) -> list[Finding]:
+    """Return what is wrong with a running deployment's accounts, apart from their keys."""
+    settings = await asyncio.to_thread(_load_settings, directory)
+    if settings is None:
+        return []
+    findings = await check_accounts(settings, Target(settings.database.get_secret_value()))
+    return [one for one in findings if one.code in (*NOT_RECEIVING, *SHOWN_WARNINGS)]
+
+
+def can_receive(problems: Iterable[Finding]) -> bool:
+    return all(finding.code not in NOT_RECEIVING for finding in problems)
+
+
+def _load_settings(directory: Path) -> BridgeSettings | None:
+    """Return those with which the bridge has started, if it has accounts."""
+    path = directory / "bridge.json"
+    given = dict(files.read_config(path)) if path.exists() else {}
+    if not accounts.list_accounts(given):
+        return None
+    for name in ("database", "encryption_key"):
+        if (directory / name).exists():
+            given[name] = files.read_secret(directory / name)
+    return load(BridgeSettings, **given)
+
+
+async def wait_for_invitations(directory: Path) -> None:
     async def are_sent() -> bool:
-        findings = await check_accounts(stack.settings, _locate_ledger(stack))
+        findings = await list_problems(directory)
         return all(finding.code != "chat_not_opened" for finding in findings)
 
     with contextlib.suppress(wait.WaitTimeoutError):

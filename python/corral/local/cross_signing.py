@@ -31,7 +31,7 @@ ANSWER_WAIT_S: Final = 600.0
 QUESTION_HOLD: Final = timedelta(minutes=15)  # covers the bridge's start and ANSWER_WAIT_S
 POLL_S: Final = 0.2
 QUESTION: Final = """
-{user_id} already has cross-signing keys, probably from the app in which it was made.
+{user_id} already has cross-signing keys, from a Matrix app or another deployment.
 With them, apps mark the agent's answers as unverified, and some cannot read them.
 Corral can replace the keys. That cannot be undone: the account's other sessions become
 unverified, and its contacts see that its identity changed. Agree only if the agent alone uses it.
@@ -87,8 +87,8 @@ async def settle_keys(directory: Path) -> bool:
     return bool(held)
 
 
-def settle_service(directory: Path) -> None:
-    """Ctrl-C answers no, or ends the wait for an approval. The service runs on."""
+def settle_service(directory: Path) -> bool:
+    """Like `settle_keys`. Ctrl-C answers no, or ends the wait for an approval."""
 
     async def end_questions() -> None:
         accounts = await _read_accounts(directory)
@@ -96,10 +96,11 @@ def settle_service(directory: Path) -> None:
             await ledger.execute(SQL["end_question"], list(accounts.values()))
 
     try:
-        asyncio.run(settle_keys(directory))
+        return asyncio.run(settle_keys(directory))
     except KeyboardInterrupt:
         _print("")
         asyncio.run(end_questions())
+        return True
 
 
 async def list_next_steps(directory: Path) -> list[str]:

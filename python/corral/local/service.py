@@ -30,7 +30,7 @@ from corral.local.servers.redis import write_private
 from corral.local.servers.synapse import PYTHON_VARIABLE
 from corral.local.stack import lifecycle, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
-from corral.local.stack.mode import USAGE_FILE
+from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
 from corral.local.unit_file import UNIT, VARIABLES_FILE
 
 JOURNAL: Final = "journalctl --user -u corral"
@@ -124,10 +124,23 @@ def _restart_unit(state: Mapping[str, str], directory: Path, *, now: bool) -> in
         _systemctl("restart", "--no-block", UNIT)
         print("The service is restarting.")
         return 0
-    _systemctl("restart", UNIT)
-    if cross_signing.has_terminal():
-        cross_signing.settle_service(directory)
+    (directory / FAILURE_FILE).unlink(missing_ok=True)
+    try:
+        _systemctl("restart", UNIT)
+    except UnavailableError:
+        if failure := _read_failure(directory):
+            _note(failure)
+        raise
+    if cross_signing.has_terminal() and cross_signing.settle_service(directory):
+        asyncio.run(account_up.wait_for_invitations(directory))
     return show_status()
+
+
+def _read_failure(directory: Path) -> str:
+    try:
+        return (directory / FAILURE_FILE).read_text(encoding="utf-8")
+    except FileNotFoundError:
+        return ""
 
 
 def _find_control_sockets(directory: Path) -> dict[str, Path]:
@@ -231,13 +244,21 @@ def show_status() -> int:
         )
     if state["ActiveState"] != "active":
         print(f"It is not ready. For the cause, run: {JOURNAL}")
+        if failure := _read_failure(directory):
+            print(f"Its last start failed: {failure}")
         if not _has_process(state):
             print(f"Start it with: {hints.program()} service restart")
         return 1
+    problems = asyncio.run(account_up.list_problems(directory))
+    is_receiving = account_up.can_receive(problems)
+    if not is_receiving:
+        print("It is running, but an account cannot receive messages.")
+    for finding in problems:
+        print(f"Warning: {finding.text}\n  Next step: {finding.hint}")
     for line in asyncio.run(cross_signing.list_next_steps(directory)):
         print(line)
     print((directory / USAGE_FILE).read_text(encoding="utf-8"), end="")
-    return 0
+    return 0 if is_receiving else 1
 
 
 def uninstall() -> int:

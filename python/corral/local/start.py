@@ -56,10 +56,11 @@ def run_locked(directory: Path, prepare: Callable[[], Parts], mode: Mode) -> int
     """`prepare` is called once the directory is locked. Return the exit status."""
 
     async def work() -> None:
-        parts = prepare()
-        if parts.bridge:
-            directory.chmod(0o711)  # PostgreSQL may run as another user
-        await run_parts(parts, mode)
+        with mode.record_failure(directory):
+            parts = prepare()
+            if parts.bridge:
+                directory.chmod(0o711)  # PostgreSQL may run as another user
+            await run_parts(parts, mode)
 
     return run_until_interrupted(directory, work, str(directory / "logs"))
 

@@ -238,3 +238,36 @@ async def test_a_token_that_cannot_replace_the_keys_is_told_to_use_the_password(
     flags = (*world.flags[:-2], "--token-file", "token", "--replace-cross-signing")
     async with world.shell.terminal("up", *flags) as terminal:
         assert "up: ready" not in await terminal.shows("account_password_file in place of")
+
+
+@pytest.mark.parametrize("world", ["mas"], indirect=True)
+async def test_a_service_takes_over_from_a_terminal_which_says_why_it_stopped(world):
+    alice = await world.sign_up(ALICE, is_strict=True)
+    await world.mas.register("bot", PASSWORD)
+    async with world.shell.terminal("up", "--dir", "old", *world.flags) as old:
+        await old.shows(STARTED)
+        room = await alice("accept", BOT)
+        world.stub_systemd()
+        install = ("service", "install", *world.flags, "--allow", "@alcie:corral.test")
+        assert "add --take-over" in await world.run(*install, status=69)
+        async with world.shell.terminal(*install, "--take-over") as new:
+            await new.shows("[y/N]")
+            await world.mas.approve_reset("bot")
+            new.type("y")
+            assert "@alcie:corral.test may not exist" in await new.shows("write: hello")
+        await old.shows(f"up: {BOT} was taken over by another deployment")
+        await wait.until_async(lambda: alice("hasIdentityChanged", BOT), WAIT_S, "the new keys")
+        assert await alice("ask", room, "hello") == TRUSTED
+
+
+async def test_the_status_of_a_service_says_that_its_account_was_taken_over(world):
+    await world.sign_up(BOT)
+    world.stub_systemd()
+    await world.run("service", "install", *world.flags)
+    async with world.shell.terminal("up", "--dir", "new", *world.flags, "--take-over") as new:
+        await new.shows("[y/N]")
+        journal = world.shell.folder / "journal"
+        await wait.until_true(lambda: "taken over" in journal.read_text(), WAIT_S, "the journal")
+        status = await world.run("service", "status", status=1)
+    assert f"{BOT} was taken over" in status
+    assert "--replace-cross-signing" not in status

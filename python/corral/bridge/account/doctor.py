@@ -97,7 +97,7 @@ def _check_account(settings: BridgeSettings, agent: str, row: Any) -> Iterator[F
         if person not in row["chats_with"]:
             text, hint = f"{user_id} could not invite {person} yet", "check that user id"
             yield warning(check, "chat_not_opened", text, hint)
-        elif person in row["unknown_people"]:
+        elif person in row.get("unknown_people", ()):  # an older bridge may still run
             text = f"{person} may not exist: the homeserver shows no profile of that user"
             hint = (
                 "check the spelling in --allow or allowed_senders; "

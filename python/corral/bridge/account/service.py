@@ -107,5 +107,15 @@ class AccountIntake:
                     return "first_sync"
         return None
 
+    async def wait_until_tried(self) -> None:
+        """Until then, the ledger has the accounts' problems from before this start."""
+        for sync, _ in self._work:
+            await sync.tried.wait()
+
+    def may_invite(self, agent: str) -> bool:
+        """The first attempt to sync finds out whether invitations wait for the account's keys."""
+        is_tried = any(sync.agent == agent and sync.tried.is_set() for sync, _ in self._work)
+        return is_tried and self.accounts[agent].may_invite.is_set()
+
     def list_warnings(self) -> list[str]:
         return ["sync_failing"] if any(sync.is_failing for sync, _ in self._work) else []

@@ -38,6 +38,7 @@ from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError
 from corral.core.http.client import open_session
+from corral.core.notify import Notifier
 from corral.core.sqlfiles import load_sql
 from corral.core.text import printable
 
@@ -119,7 +120,7 @@ class Account:
         return response
 
     async def report(self, problem: str | None) -> None:
-        """Log and store a change of the account's problem, for `status` and the doctor."""
+        """Log a change of the account's problem, store it, and notify systemd or `corral up`."""
         reason = self._refusal_reason if problem in _QUOTED_PROBLEMS else None
         if problem == self.problem and reason == self._reported_reason:
             return
@@ -127,16 +128,19 @@ class Account:
         self.problem = problem
         if problem is None:
             _log.info("the account works again", user_id=self.user_id)
+            status = "works again"
         else:
             advice = explain_problem(problem, reason)
             _log.error(
                 f"the account {advice.text}", user_id=self.user_id, code=problem, hint=advice.hint
             )
+            status = f"{advice.text} ({advice.hint})"
         if self._may_log_in:
             with contextlib.suppress(LedgerError):
                 await self._ledger.execute(
                     SQL["save_problem_with_reason"], self.user_id, problem, reason
                 )
+            Notifier.from_environment().status(f"{self.user_id} {status}")
 
     async def check_ownership(self) -> str | None:
         """Return a code unless the account is known to belong to this deployment."""

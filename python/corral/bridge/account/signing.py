@@ -23,8 +23,8 @@ class SigningState(StrEnum):
 
 
 def explain_unsigned(agent: str, row: Mapping[str, Any] | None) -> Advice | None:
-    """Return None unless the row shows an unsigned device."""
-    if row is None:
+    """Return None unless the row shows an unsigned device of an account that is still ours."""
+    if row is None or row["is_displaced"]:
         return None
     match row["state"]:
         case SigningState.KEPT:

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from mautrix.api import Path
 
 from corral.bridge import faults
+from corral.bridge.account.service import AccountIntake
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import MatrixRooms
@@ -36,6 +37,7 @@ class OperatorRoom:
     ledger: Ledger
     client: MatrixRooms
     directory: RoomDirectory
+    accounts: AccountIntake | None = None
 
     @property
     def user(self) -> str:
@@ -76,9 +78,10 @@ class OperatorRoom:
             found = await self._search_groups()
         if not isinstance(found, Forbidden):
             return found
-        if not may_invite:
+        ghost = route.ghost if isinstance(route, Route) else next(iter(self.client.options.ghosts))
+        if not may_invite or (self.accounts and not self.accounts.may_invite(ghost)):
             return route
-        route = route if isinstance(route, Route) else await self._create_room()
+        route = route if isinstance(route, Route) else await self._create_room(ghost)
         return await self._invite(route) if isinstance(route, Route) else route
 
     async def _check_chat(self, known: Route) -> Route | Problem:
@@ -132,9 +135,8 @@ class OperatorRoom:
             return may_speak
         return Route(ghost, room_id) if may_speak else Forbidden("may_not_speak")
 
-    async def _create_room(self) -> Route | Problem:
+    async def _create_room(self, ghost: str) -> Route | Problem:
         """The room is stored before the invitation, so that a kill causes no second one."""
-        ghost = next(iter(self.client.options.ghosts))
         options = {"name": ROOM_NAME, "preset": "private_chat"}
         created = await self.client.post(ghost, Path.v3.createRoom, options)
         if not isinstance(created, dict):

@@ -11,6 +11,7 @@ from functools import partial
 
 from corral.bridge import checks, periodic
 from corral.bridge.account.doctor import read_accounts
+from corral.bridge.account.service import AccountIntake
 from corral.bridge.alerts import neighbours
 from corral.bridge.alerts.rules import CHECKS_PER_DELAY
 from corral.bridge.ledger.database import Ledger, Target
@@ -41,6 +42,7 @@ class Probes:
     client: MatrixRooms
     directory: RoomDirectory
     list_problems: Callable[[], Iterable[str]]
+    accounts: AccountIntake | None = None
     _results: dict[Probe, list[Finding] | None] = field(default_factory=dict)
 
     @property
@@ -82,6 +84,8 @@ class Probes:
 
     async def _check_ledger(self) -> list[Finding]:
         settings = self.settings
+        if self.accounts:
+            await self.accounts.wait_until_tried()
         async with self.ledger.connection() as database:
             facts = await read_facts(database, self.target)
             found = await read_schedules(database, settings.schedules)

@@ -1,7 +1,9 @@
 -- The cross-signing of accounts. Consent covers one master key of one account.
 
 -- name: read
-SELECT *, coalesce(held_until > statement_timestamp(), false) AS is_held
+SELECT *, coalesce(held_until > statement_timestamp(), false) AS is_held,
+       EXISTS (SELECT FROM bridge_account_claims
+                WHERE user_id = $1 AND refusal IS NOT NULL) AS is_displaced
   FROM bridge_cross_signing WHERE user_id = $1;
 
 -- name: add

@@ -19,7 +19,8 @@ from corral.programs import NETWORK_FILE
 # Each start creates these again, or another part of the backup has them.
 TRANSIENT: Final = (
     "lock", "env", "database", "usage.txt", file.LINK_NAME, file.COPY_NAME, f"{REPLACED}*", "pg",
-    "synapse/synapse.*", "synapse/media", "synapse/signing.key", NETWORK_FILE,
+    "synapse/synapse.*", "synapse/media", "synapse/signing.key", NETWORK_FILE, "notify",
+    "failure.txt",
 )  # fmt: skip
 TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")
 

@@ -33,7 +33,7 @@ from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.redis import write_private
 from corral.local.servers.supervisor import Service, Supervisor
 from corral.local.servers.synapse import Synapse
-from corral.local.stack import agent_host
+from corral.local.stack import account_status, agent_host
 from corral.local.stack.agent_host import GatewaySide
 from corral.local.stack.gateway import responds
 from corral.local.stack.operator_env import write_exports
@@ -274,6 +274,9 @@ class BridgeStack:
         if self.options.has_synapse:
             self.homeserver.write()
             environments[SYNAPSE] = self.homeserver.environment()
+        else:
+            status_socket = self.base / account_status.SOCKET_FILE
+            environments[BRIDGE][account_status.VARIABLE] = str(status_socket)
         paths = {
             SYNAPSE: "_matrix/client/versions",
             AGENT: ".well-known/agent-card.json",

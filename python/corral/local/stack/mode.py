@@ -1,16 +1,19 @@
 """Who runs a deployment: a program, a person in a terminal, or systemd."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from corral.core.errors import CorralError
 from corral.local import hints
 from corral.local.servers.redis import write_private
 from corral.local.stack.resident import Resident
 
 USAGE_FILE: Final = "usage.txt"
+FAILURE_FILE: Final = "failure.txt"  # why the latest start failed, if it was a service's
 
 
 @dataclass(frozen=True)
@@ -32,6 +35,18 @@ class Mode:
             summary += f"; `{hints.program()} service status` shows how to use it"
             return "\n".join([summary, *steps])
         return "\n".join([f"{summary}; Ctrl-C ends it", *steps, usage])
+
+    @contextmanager
+    def record_failure(self, directory: Path) -> Iterator[None]:
+        """Keep a service's error for `corral service`, which cannot always read the journal."""
+        (directory / FAILURE_FILE).unlink(missing_ok=True)
+        try:
+            yield
+        except CorralError as error:
+            if self.is_service:
+                with suppress(OSError):
+                    write_private(directory / FAILURE_FILE, str(error))
+            raise
 
     async def stay(self, resident: Resident) -> None:
         if self.owns_process:

@@ -21,7 +21,7 @@ from corral.core.notify import Notifier
 from corral.core.system import procfs
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Child, Service, Supervisor
-from corral.local.stack import lifecycle, log_files
+from corral.local.stack import account_status, lifecycle, log_files
 from corral.local.stack.console import ConsoleSocket
 from corral.local.stack.crash_loops import run_watched
 
@@ -48,9 +48,13 @@ class Resident:
         print(self.greeting, flush=True)
         Notifier.from_environment().ready()
         tasks = [asyncio.create_task(self.console.serve()), asyncio.create_task(self._rotate())]
+        address = self.directory / account_status.SOCKET_FILE
         for supervisor in self.supervisors:
             tasks.append(asyncio.create_task(lifecycle.print_events(supervisor)))
             tasks.append(asyncio.create_task(supervisor.failure()))
+            services = supervisor.services.values()
+            if str(address) in (one.environment.get(account_status.VARIABLE) for one in services):
+                tasks.append(asyncio.create_task(account_status.print_changes(address)))
         try:
             await asyncio.gather(*tasks)
         finally:

@@ -10,6 +10,7 @@ from corral.bridge import ports
 from corral.bridge.budgets import Budget, Budgets, Scope
 from corral.bridge.domain import Limits, Origin, ScheduleLimits
 from corral.bridge.incoming import NoticeKind, Redaction, RoomNotice
+from corral.bridge.ledger import restores
 from corral.bridge.scheduler import admin, doctor
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.loop import RETENTION, SQL, Scheduler
@@ -108,6 +109,17 @@ async def test_after_downtime_only_the_latest_instant_runs(bridge):
     assert await history(bridge) == [("missed", 3), ("answered", 1)]
     [notice] = await notices(bridge)
     assert "missed 3 runs" in notice
+
+
+@pytest.mark.suite("quick")
+async def test_a_run_that_was_due_before_a_restore_may_have_run(bridge):
+    await command(bridge, "!schedule in 1h pay the invoice")
+    await bridge.pool.execute("INSERT INTO bridge_storage (storage_id) VALUES ('the original')")
+    await bridge.pool.execute(restores.SQL["detect"])
+    await tick(bridge, hours=6)
+    [notice] = await notices(bridge)
+    assert "may have run" in notice
+    assert "missed" not in notice
 
 
 @pytest.mark.parametrize("age_s", [7_200, 2.0**53])

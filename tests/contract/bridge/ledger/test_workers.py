@@ -159,6 +159,25 @@ async def test_a_control_that_comes_while_its_job_ends_ends_with_it(target: Targ
         assert control["payload"] is None
 
 
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize(
+    ("state", "notices"), [("pending", ["NOTICE answer_not_delivered"]), ("prepared", [])]
+)
+async def test_only_an_answer_that_was_not_sent_is_called_undelivered(bridge, state, notices):
+    await bridge.stop()
+    await bridge.receive(mention("a", text="reply x"))
+    [row] = await bridge.pool.fetch(WORK["claim"], "one", timedelta(seconds=60), 8, 8, [], [])
+    held = LeasedJob(bridge.pool, "one", row, 5.0)
+    await held.store_result(Reason.ANSWERED, text="x")
+    answer = "c", held.job.job_id, "continuation", "$yes", ALICE, 0, bytes(32), "yes", "message"
+    await bridge.pool.execute(ADMISSION["control"], *([value] for value in answer))
+    await bridge.pool.execute("UPDATE bridge_delegation_controls SET state = $1", state)
+    await held.finish()
+    bridge.start()
+    await bridge.quiet()
+    assert bridge.world.rooms.said() == notices
+
+
 @pytest.mark.parametrize("minutes", [-10, 10])
 async def test_a_wrong_clock_of_the_process_changes_nothing(
     one_target: Target, monkeypatch: pytest.MonkeyPatch, minutes: int
