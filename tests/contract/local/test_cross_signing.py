@@ -179,6 +179,11 @@ async def test_the_default_keeps_the_keys_and_the_next_step_works_once(world):
         await terminal.shows(advice)
     assert await bot("masterKey", BOT) == reset
 
+    for flags in (shlex.split(advice), ()):  # Synapse does not accept the earlier keys again
+        async with world.shell.terminal(*command, *flags) as terminal:
+            assert "up: ready" in await terminal.shows(STARTED)
+            assert await alice("ask", room, f"with {len(flags)} more words") == TRUSTED
+
 
 @pytest.mark.parametrize("world", ["mas"], indirect=True)
 async def test_a_service_awaits_the_approval_of_one_account_across_a_kill(world):

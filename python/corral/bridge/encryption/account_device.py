@@ -16,7 +16,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.encryption.account_signer import AccountSigner
 from corral.bridge.encryption.device import ONE_TIME_KEYS, DeviceOwner
 from corral.bridge.encryption.homeserver import KeyClient
-from corral.bridge.encryption.protocol import Json, section
+from corral.bridge.encryption.protocol import Identity, Json, section
 from corral.bridge.encryption.store import KeyStore
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.api import HomeserverError
@@ -45,7 +45,7 @@ class AccountDevice(DeviceOwner):
         self, client: AccountKeyClient, store: KeyStore, *, agent: str, **callbacks: Any
     ) -> None:
         super().__init__(client, store, **callbacks)
-        self._signer = AccountSigner(agent, client.account, client, store.ledger)
+        self._signer = AccountSigner(agent, client.account, client, store.ledger, self._renew_keys)
 
     @contextlib.asynccontextmanager
     async def receive_keys(self) -> AsyncIterator[None]:
@@ -120,6 +120,10 @@ class AccountDevice(DeviceOwner):
 
     async def _cross_sign(self) -> None:
         await self._signer.sign_device(self._state.identity)
+
+    async def _renew_keys(self, identity: Identity) -> None:
+        keys = await self._store.renew_cross_signing_keys(self._state)
+        identity.master, identity.self_signing = keys
 
     async def _request_optional(self, method: Method, path: str, body: Json) -> None:
         """Prove the password if the homeserver asks for it."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from mautrix.api import Method
@@ -25,16 +26,27 @@ _log = logs.get(__name__)
 
 
 class AccountSigner:
-    """Set `keys_changed` when the account's keys on the homeserver may have changed."""
+    """Set `keys_changed` when the account's keys on the homeserver may have changed.
+
+    `renew_keys` commits new cross-signing keys, and puts them into the identity.
+    """
 
     _row: Any = None
 
-    def __init__(self, agent: str, account: Account, client: KeyClient, ledger: Ledger) -> None:
+    def __init__(
+        self,
+        agent: str,
+        account: Account,
+        client: KeyClient,
+        ledger: Ledger,
+        renew_keys: Callable[[Identity], Awaitable[None]],
+    ) -> None:
         self.keys_changed = asyncio.Event()
         self._agent = agent
         self._account = account
         self._client = client
         self._ledger = ledger
+        self._renew_keys = renew_keys
 
     async def sign_device(self, identity: Identity) -> None:
         """Try once, and store the outcome. Every step can be repeated."""
@@ -124,6 +136,20 @@ class AccountSigner:
         return SigningState.SIGNED, None
 
     async def _upload_identity(self, identity: Identity, foreign_key: str | None) -> None:
+        """Synapse responds with 500 to a key that the account has had before."""
+        try:
+            await self._upload_keys(identity, foreign_key)
+        except HomeserverError as error:
+            may_be_reused = foreign_key is not None and error.http_status == 500
+            if not may_be_reused or await self._fetch_foreign_key(identity) != foreign_key:
+                raise
+            await self._renew_keys(identity)
+            await self._upload_keys(identity, foreign_key)
+
+    async def _fetch_foreign_key(self, identity: Identity) -> str | None:
+        return _find_foreign_key(await self._client.query_keys([identity.user_id]), identity)
+
+    async def _upload_keys(self, identity: Identity, foreign_key: str | None) -> None:
         keys = identity.cross_signing_keys(replaces=foreign_key is not None)
         try:
             await self._client.request(Method.POST, _UPLOAD, keys)
@@ -132,8 +158,7 @@ class AccountSigner:
             if auth is None:
                 raise
             # The challenge may protect keys that an app has made since we looked.
-            published = await self._client.query_keys([identity.user_id])
-            if _find_foreign_key(published, identity) != foreign_key:
+            if await self._fetch_foreign_key(identity) != foreign_key:
                 self.keys_changed.set()
                 raise
             await self._client.request(Method.POST, _UPLOAD, keys | {"auth": auth})

@@ -114,6 +114,15 @@ class KeyStore:
                 state.sync_position,
             )
 
+    async def renew_cross_signing_keys(self, known: DeviceState) -> tuple[Account, Account]:
+        """Commit and return a new master key and self-signing key. Only the owner may."""
+        keys = Account(), Account()
+        pickles = [key.pickle(self._key) for key in keys]
+        user_id = known.identity.user_id
+        async with self.lock_device(known, owner=True) as (store, _):
+            await store.database.execute(SQL["save_cross_signing_keys"], user_id, *pickles)
+        return keys
+
     def _parse_device(self, row: Any) -> DeviceState:
         try:
             keys = [

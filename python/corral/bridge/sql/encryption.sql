@@ -20,6 +20,9 @@ UPDATE bridge_devices
    SET device_id = $2, account = $3, revision = $4, resets = $5, published = $6, sync_position = $7
  WHERE user_id = $1;
 
+-- name: save_cross_signing_keys
+UPDATE bridge_devices SET master_key = $2, self_signing_key = $3 WHERE user_id = $1;
+
 -- name: sessions_with
 SELECT session FROM bridge_olm_sessions
  WHERE (device_id, peer, peer_key) = ($1, $2, $3) ORDER BY used_at DESC;

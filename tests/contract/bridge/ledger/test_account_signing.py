@@ -21,6 +21,10 @@ LINK = "https://hs.test/account"
 PASSWORD = "sesame"
 
 
+async def renew_keys(identity):
+    identity.master, identity.self_signing = Key(), Key()
+
+
 class Homeserver:
     """It replaces keys for the password, or answers with `challenge`."""
 
@@ -28,6 +32,7 @@ class Homeserver:
         self.ledger = ledger
         self.identity = Identity(BOT, "DEVICE", Key(), Key(), Key())
         self.master = {"ed25519:app": "app"}
+        self.used_keys = []
         self.challenge = None
         self.login = 200, {"user_id": BOT, "access_token": "token"}
         self.logins = 0
@@ -40,13 +45,16 @@ class Homeserver:
         if "master_key" in body:
             if self.challenge or "auth" not in body:
                 return web.json_response(self.challenge or {}, status=401)
+            if body["master_key"]["keys"] in self.used_keys:  # as in Synapse
+                return web.json_response({"errcode": "M_UNKNOWN"}, status=500)
             self.master = body["master_key"]["keys"]
+            self.used_keys.append(self.master)
         return web.json_response({"master_keys": {BOT: {"keys": self.master}}})
 
     async def start_bridge(self, *, setting=False):
         account = self.account
         account.settings = account.settings.model_copy(update={"replace_cross_signing": setting})
-        signer = AccountSigner("scout", account, AccountKeyClient(account), self.ledger)
+        signer = AccountSigner("scout", account, AccountKeyClient(account), self.ledger, renew_keys)
         await signer.sign_device(self.identity)
         self.row = await self.ledger.fetchrow(SQL["read"], BOT)
         is_ours = self.master == self.identity.cross_signing_keys()["master_key"]["keys"]
