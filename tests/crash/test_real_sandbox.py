@@ -6,8 +6,10 @@ import sys
 
 import pytest
 
+from corral.local.servers.wait import until
 from corral.local.stack.topology import IMPORT_ROOT
-from tests.contract.local.kit import Shell
+from tests.contract.local.kit import WAIT_S, Shell
+from tests.crash.test_real_agents import MCP_SERVER, call
 from tests.harness.agents.lab import AGENTS, ENVIRONMENT, AgentLab, home_files, write
 
 NOBODY = 65_534
@@ -44,6 +46,27 @@ def test_a_preset_answers_and_runs_a_command_but_cannot_read_the_home(agent):
                 said = shell.run("say", f"--dir={base}", "/clear RUN{{sh look}} THEN{{finished}}")
             assert "finished" in said.stdout
             assert (lab.work / "seen").read_text() == seen
+
+
+def test_codex_with_a_key_uses_an_mcp_server_and_its_secret_from_the_home():
+    with AgentLab() as lab:
+        base = lab.home / "up"
+        config = ".codex/config.toml"
+        write(base / "homes/scout" / config, home_files(str(lab.work))[config])
+        write(lab.home / "keys", "OPENAI_API_KEY=dummy-key\nSCRIPTED_API_KEY=dummy-key\n")
+        write(lab.home / "vault", "value-in-the-vault\n")
+        write(script := lab.home / "server.py", MCP_SERVER)
+        server = {"command": "python3", "args": [str(script)], "env_files": {"VAULT": "vault"}}
+        write(lab.home / "mcp.json", {"vault": server})
+        shell = open_shell(lab)
+        options = ["--permissions=allow", "--env-file=~/keys", "--mcp-config=~/mcp.json"]
+
+        def peek():  # Codex does not wait for a server to start
+            said = shell.run("say", f"--dir={base}", call("peek")).stdout
+            return "no tool" not in said and said
+
+        with shell.up(f"--dir={base}", "--sandbox", "--preset=codex", *options):
+            assert "peeked [redacted]" in until(peek, WAIT_S, "the MCP tool")
 
 
 @pytest.mark.parametrize("agent", AGENTS)

@@ -56,6 +56,20 @@ def test_a_bubblewrap_that_the_agent_can_replace_counts_as_none(tmp_path, monkey
         sandbox.confine(["sh"], os.defpath, work, Grant())
 
 
+@pytest.mark.suite("quick")
+def test_a_secret_in_a_locked_folder_does_not_count_as_missing(reachable):
+    sandbox, uid = build_sandbox(reachable), os.geteuid()
+    sandbox.check()
+    (reachable / "work/a").chmod(0)
+    os.seteuid(uid or 65_534)  # no folder is locked for root
+    try:
+        with pytest.raises(ConfigError, match="not accessible"):
+            sandbox.check()
+    finally:
+        os.seteuid(uid)
+        (reachable / "work/a").chmod(0o700)
+
+
 async def test_voice_files_late_output_and_timeouts_work_inside(tmp_path):
     home = tmp_path / "private"
     home.mkdir()
@@ -77,6 +91,7 @@ async def test_voice_files_late_output_and_timeouts_work_inside(tmp_path):
         await chat.say("later gate marked built")
         (home / "gate").touch()
         assert (await chat.late(1))[0].content == b"echo: built"
+        assert b"corral sandbox --login" in (await chat.say("fail login")).content
         copy = "cp $CORRAL_ATTACHMENTS_DIR/* $CORRAL_OUTPUT_DIR"
         assert files_of(await Chat(house, "chat").say(copy, **file)) == {"a.txt": b"hi"}
         assert (await Chat(house, "echo").say("hi")).outcome == "timeout"

@@ -12,6 +12,7 @@ import pytest
 from corral.local.servers.wait import until
 from tests.contract.agents import create_repository, git, scripted
 from tests.contract.local.kit import WAIT_S, Shell
+from tests.contract.local.test_chat_agent import completion, model_api
 from tests.harness.agents.lab import write, write_script
 from tests.harness.bridge.homeserver import ready_to_start
 
@@ -131,6 +132,15 @@ def test_git_runs_nothing_of_the_agents_outside(shell):
     (clone,) = shell.glob("shop-*/.git")
     git(clone.parent, "status")
     assert (home / "escaped").exists()
+
+
+def test_the_chat_agent_reaches_its_model_and_keeps_its_history(shell):
+    with (
+        model_api(lambda _: completion("Hello.")) as (url, requests),
+        shell.up("--sandbox", f"--model-url={url}", "--model=m"),
+    ):
+        assert [shell.say("one"), shell.say("two")] == ["Hello."] * 2
+    assert requests[-1] == ["one", "Hello.", "two"]
 
 
 def test_approvals_files_schedules_and_posts_work_in_a_chat(shell):

@@ -284,7 +284,7 @@ class Conversation:
         try:
             self.result = await self._serve(request, room)
         except AgentError as error:
-            self.result = error
+            self.result = errors.adapt_to_sandbox(error) if self._launcher.sandbox else error
         except ConnectionError:
             self.result = AgentError(RunOutcome.EXIT_NONZERO)
         except OSError as error:

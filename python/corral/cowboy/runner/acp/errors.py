@@ -74,6 +74,13 @@ def describe_login(agent_name: str) -> str:
     return f"{LOGIN}; the operator must {next(steps, _ANY_LOGIN_STEP)}"
 
 
+def adapt_to_sandbox(error: AgentError) -> AgentError:
+    """A login in the user's own home would not reach the agent."""
+    if error.detail.startswith(LOGIN):
+        error.detail = f"{LOGIN}; the operator must set its key, or run `corral sandbox --login`"
+    return error
+
+
 def describe_cause(error: str, agent_name: str) -> str | None:
     """Return the cause and the next step, or None if the error is of no known kind."""
     for pattern, cause in _CAUSES.items():

@@ -70,7 +70,8 @@ class Sandbox:
         self.variables = {"HOME": str(plan.home), "TMPDIR": TEMPORARY}
         self._has_worked = False
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
-        self._own = list(dict.fromkeys(own))
+        # All of Corral's virtual environment is read-only, because its links are trusted.
+        self._own = own if sys.prefix == sys.base_prefix else [*own, Path(sys.prefix)]
 
     def confine(
         self, command: Sequence[str], search_path: str, directory: Path, grant: Grant
@@ -169,7 +170,7 @@ class Sandbox:
         """Return the real paths of those that exist, and add their links to the layout."""
         existing = []
         for path in dict.fromkeys(paths):
-            if not os.access(path, os.F_OK):
+            if not self._exists(path):
                 continue
             real, links = trace_links(path)
             for link in () if is_trusted else links:
@@ -181,6 +182,19 @@ class Sandbox:
             layout.links |= links
             existing.append(real)
         return existing
+
+    def _exists(self, path: Path) -> bool:
+        """If a locked folder's secret counted as missing, the agent could unlock and read it."""
+        try:
+            path.stat()
+        except PermissionError:
+            if self._can_change(path):
+                hint = "restore the permissions of its folders"
+                raise ConfigError(f"sandbox: {path} is not accessible", hint=hint) from None
+            return False
+        except OSError:
+            return False
+        return True
 
     def _find_bubblewrap(self) -> str:
         for folder in os.get_exec_path():
