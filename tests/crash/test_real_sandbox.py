@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import termios
 
 import pytest
 
@@ -76,4 +77,5 @@ async def test_the_login_command_starts_the_presets_own_login(agent):
         with shell.up("redis", "--sandbox", f"--preset={agent}"):
             assert "--login" in shell.printed
         async with shell.terminal("sandbox", "--login") as terminal:
+            termios.tcsetwinsize(terminal.descriptor, (40, 120))
             assert "bwrap:" not in await terminal.shows(LOGIN_SIGNS[agent])

@@ -25,6 +25,7 @@ LOGINS: Final = {
     "gemini": (),
     "opencode": ("auth", "login"),
 }
+LOGIN_VARIABLES: Final = {"NO_BROWSER": "1", "GEMINI_CLI_TRUST_WORKSPACE": "true"}  # as the presets
 
 
 def read_plan(directory: Path, agent: str | None) -> SandboxPlan:
@@ -54,7 +55,7 @@ def execute_inside(plan: SandboxPlan, command: Sequence[str]) -> NoReturn:
     prefix = sandbox.build_prefix(command, search_path, directory, Grant([directory]))
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}
-    os.execve(prefix[0], [*prefix, *command], variables | sandbox.variables | {"NO_BROWSER": "1"})
+    os.execve(prefix[0], [*prefix, *command], variables | sandbox.variables | LOGIN_VARIABLES)
 
 
 def main(argv: Sequence[str]) -> int:
