@@ -27,7 +27,8 @@ jobs:
       - name: Install the system packages
         run: |
           sudo apt-get update
-          sudo apt-get install -y --no-install-recommends gita python3-pkg-resources nix-bin redis-tools socat tmux
+          sudo apt-get install -y --no-install-recommends bubblewrap gita python3-pkg-resources nix-bin redis-tools socat tmux
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0  # for the tests of --sandbox
       - run: ./corral test
         env:
           CORRAL_PYTHON: python${{ matrix.python }}

@@ -70,6 +70,14 @@ def test_a_secret_in_a_locked_folder_does_not_count_as_missing(reachable):
         (reachable / "work/a").chmod(0o700)
 
 
+@pytest.mark.suite("quick")
+def test_git_outside_gets_no_program_or_configuration_of_the_agents(tmp_path):
+    work = tmp_path / "work"
+    given = {"PATH": f"{work}/bin:.:/usr/bin", "GIT_CONFIG_GLOBAL": f"{work}/config", "KEY": "1"}
+    outside = build_sandbox(tmp_path).adapt_for_outside(given)
+    assert outside == {"PATH": "/usr/bin", "HOME": str(tmp_path), "KEY": "1"}
+
+
 async def test_voice_files_late_output_and_timeouts_work_inside(tmp_path):
     home = tmp_path / "private"
     home.mkdir()

@@ -17,6 +17,7 @@ from corral.cowboy import planned_restart
 from corral.local import say, unit_file
 from corral.local.backups.outside import list_unusable
 from corral.local.lookup import find_deployment
+from corral.local.sandbox import read_plan
 from corral.local.servers import config_files
 from corral.local.stack import lifecycle, location
 from corral.overview.main import cli
@@ -263,3 +264,11 @@ def test_a_restore_lists_the_settings_whose_paths_are_gone(tmp_path):
     assert lines == [
         f"agents.lost.{key}: {gone}: No such file or directory" for key in keys.split()
     ]
+
+
+@pytest.mark.suite("full")  # it needs bubblewrap
+def test_a_sandbox_is_saved_and_hides_the_accounts_password(served):
+    assert "stay behind" in run("service install --sandbox", 1).output
+    assert "stay behind" not in run("service install", 1).output
+    assert "sandbox = true" in run("up --check").stdout
+    assert Path("password").absolute() in read_plan(served, None).hidden

@@ -151,10 +151,15 @@ class Sandbox:
         return [path for path in hidden if path.is_relative_to(folder)]
 
     def adapt_for_outside(self, variables: Mapping[str, str]) -> dict[str, str]:
-        """Restore the user's HOME, and drop the PATH folders in which the agent can write."""
+        """Restore the user's HOME, and drop the variables and PATH folders of the agent's files."""
         folders = [one for one in variables.get("PATH", "").split(":") if one.startswith("/")]
         path = ":".join(one for one in folders if not self._can_change(Path(one))) or os.defpath
-        return {**variables, "HOME": str(self.plan.user_home), "PATH": path}
+        kept = {
+            name: value
+            for name, value in variables.items()
+            if not (value.startswith("/") and self._can_change(Path(value)))
+        }
+        return {**kept, "HOME": str(self.plan.user_home), "PATH": path}
 
     def _can_change(self, path: Path) -> bool:
         real, links = trace_links(path)
