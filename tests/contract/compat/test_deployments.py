@@ -136,11 +136,11 @@ async def test_a_service_keeps_its_account_session_and_clone(
         await ask(alice, room, "sh git log --format=%s | xargs", "unpushed first")
         await ask(alice, room, "sh echo $WORD | rev", '"b" a')
         assert shell.run("doctor").stdout.endswith(" 0 failed\n")
+        (history,) = shell.folder.glob("session-*")
         await ask(alice, room, "!new sh echo kept $(git log --format=%s)", "kept unpushed first")
         assert "1 unpushed commit" in shell.run("clones").stdout
     assert {one["device_id"] for one in (await bot.call("GET", "/devices"))["devices"]} == devices
     assert not alice.client.invited_rooms
-    (history,) = shell.folder.glob("session-*")
     assert history.read_text().count("remember this") == 1
 
     # The manual's last step, in a shell that lacks the agent's variable.
