@@ -144,7 +144,10 @@ async def test_only_the_first_reply_names_what_is_absent_or_lost(shop):
     remarks = await shop.open(f"""{PLAIN}; git submodule -q add ~/seed lib; echo .env >.gitignore
         git add .; {COMMIT} More; echo six >file; touch .env opencode.json
         echo 'file filter=own' >.git/info/attributes; git config filter.own.clean 'touch ~/ran'
-        mkdir .claude; echo broken >{RULES}; ln -s gone .git/hooks/pre-push""")
+        mkdir .claude; echo broken >{RULES}; ln -s gone .git/hooks/pre-push
+        hook ci/pre-commit; touch ci/private; git config core.hooksPath ci""")
+    assert "ci/" in remarks
+    assert shop.run("ls ci") == "pre-commit"
     absent, lost = remarks.split("Not carried over")
     for part in (
         "from main",
@@ -196,6 +199,7 @@ SOURCES = {
     "sha256": f"""rm -rf remote; export GIT_DEFAULT_HASH=sha256; git init -q --bare remote
         {PLAIN}; {COMMIT} One""",
     "other-name": "git clone -q -o forge remote shop; git -C shop remote add backup ~/seed",
+    "branch-in-the-way": f"{PLAIN}; git switch -qc corral",
     "relative": f"{PLAIN}; git remote set-url origin ../remote",
     "push-url": "git clone -q seed shop; git -C shop config remote.origin.pushurl ../remote",
 }

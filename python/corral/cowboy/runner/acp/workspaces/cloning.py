@@ -188,6 +188,10 @@ class _Builder:
         ]
         refspecs += [f"+{old}/*:refs/remotes/{name}/*" for name, old in self._prefixes.items()]
         await self._run(*_FETCH, source.given_path, *refspecs)
+        parent = self._request.branch.partition("/")[0]
+        if f"refs/heads/{parent}" in source.refs:  # git cannot have both `a` and `a/b`
+            await self._run("update-ref", "-d", f"refs/heads/{parent}")
+            self._absent.append(f"the branch {parent}")
         for remote, prefix in self._prefixes.items():
             head = source.refs.get(f"{prefix}/HEAD")
             for name, ref in source.refs.items():
@@ -289,8 +293,9 @@ class _Builder:
             return
         newest = await self._run("rev-list", "--oneline", f"-{NAMES_MAX}", *unpushed)
         noun = "unpushed commit" if count == 1 else "unpushed commits"
-        if not any(name.startswith("refs/remotes/") for name in self._source.refs):
-            noun = f"possibly {noun}"  # a mirror does not record what its remote has
+        knows_remotes = any(name.startswith("refs/remotes/") for name in self._source.refs)
+        if self._source.is_shallow or not knows_remotes:
+            noun = f"possibly {noun}"
         names = _format_names(newest.split("\n"), count)
         self._sentences.append(
             f"That includes {count} {noun}, which a push would publish: {names}."
@@ -304,10 +309,8 @@ class _Builder:
             paths = {}
             absent.append("any uncommitted edits and ignored files")
         paths["submodules"] = re.findall(r"(?m)^\s*path\s*=\s*(.+)", self._read(".gitmodules"))
-        copied = {*self._safeguards.added, *self._safeguards.changed}
-        copied |= {f"{parent}/" for name in copied for parent in Path(name).parents}
         for kind, found in paths.items():
-            if names := [name for name in found if name not in copied]:
+            if names := [name for name in found if not self._is_copied(name)]:
                 absent.append(f"{kind} ({_format_names(names, len(names))})")
         if self._source.is_shallow:
             absent.append("older history (the source is shallow)")
@@ -316,6 +319,15 @@ class _Builder:
             absent.append("the content of Git LFS files")
         if absent:
             self._sentences.append(f"Not in the clone: {'; '.join(absent)}.")
+
+    def _is_copied(self, name: str) -> bool:
+        """`git status` lists an untracked directory as one name, which ends in a slash."""
+        copied = {*self._safeguards.added, *self._safeguards.changed}
+        if not (name.endswith("/") and any(one.startswith(name) for one in copied)):
+            return name in copied
+        root = self._source.path
+        files = (Path(folder, file) for folder, _, names in os.walk(root / name) for file in names)
+        return all(str(file.relative_to(root)) in copied for file in files)
 
     async def _describe_lost(self) -> None:
         listing = await self._git.run_in(self._directory, *git_settings.LIST_SETTINGS)
