@@ -18,7 +18,7 @@ phase          meaning
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 
 from corral.cowboy.runner import frames
@@ -379,7 +379,7 @@ _OMITTED_IF_EMPTY = frozenset(
 )
 
 
-def _encode_fields(message: Request | Event | RunIdentity | RunResult | Clone) -> dict[str, object]:
+def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[str, object]:
     fields: dict[str, object] = {}
     for name in message.__match_args__:
         value = getattr(message, name)
@@ -390,7 +390,7 @@ def _encode_fields(message: Request | Event | RunIdentity | RunResult | Clone) -
         elif isinstance(value, (RunIdentity, RunResult)):
             value = _encode_fields(value)
         elif isinstance(message, Clones):
-            value = [_encode_fields(clone) for clone in value]
+            value = [asdict(clone) for clone in value]
         fields[name] = value
     return fields
 

@@ -280,3 +280,8 @@ def test_an_endless_line_is_refused_before_its_end_and_not_collected() -> None:
     assert list(splitter.feed(b"x" * 63)) == []
     with pytest.raises(FrameError):
         list(splitter.feed(b"y"))
+
+
+def test_a_clone_without_work_or_a_branch_reaches_the_daemon():
+    listing = protocol.Clones((protocol.Clone("shop", "/clones/shop", "", "", in_use=False),))
+    assert protocol.decode_event(protocol.encode_event(listing)) == listing
