@@ -378,6 +378,7 @@ class Conversation:
             self._channel.clear_session()
             self._settings.locks.lift()
             self.transcript.add_paragraph("Started a new conversation.")
+        await self.workplace.refresh_branch(order)
         if listing := self.workplace.list_projects(order):
             self.transcript.add_paragraph(listing)
             return False
@@ -385,6 +386,7 @@ class Conversation:
             await room()
             if await self.workplace.enter(self.transcript):
                 self._settings.locks.lift()
+            await self.workplace.refresh_branch(order)  # the clone may be new
             self.workplace.confirm_choice(request, order, self.transcript)
         return bool(order.text or request.attachments) or not (order.clears or order.project)
 

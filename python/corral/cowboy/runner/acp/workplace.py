@@ -42,6 +42,7 @@ class Workplace:
         activity: Activity | None = None,
     ) -> None:
         self.location = location or Location("", Path(plan.working_directory or channel.directory))
+        self._displayed = self.location
         self._channel, self._projects = channel, projects
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
@@ -84,13 +85,18 @@ class Workplace:
         own = self._channel.directory
         return Grant([self.directory, own, attachments], [own.parent / CODEX_LAUNCHER_NAME])
 
+    async def refresh_branch(self, order: Order) -> None:
+        """Look up the branch that the reply to a `!project` names."""
+        if self._projects is not None and order.project is not None:
+            self._displayed = await self._projects.find_current(self.location)
+
     def list_projects(self, order: Order) -> str | None:
         """Return the reply to a `!project` that chooses none, or None for any other prompt."""
         if self._projects is None or order.project is None:
             return None
         if self._projects.find_name(order.project):
             return None
-        return self._projects.format_list(self.location, order)
+        return self._projects.format_list(self._displayed, order)
 
     async def enter(self, transcript: Transcript) -> bool:
         """Prepare the directory before the agent starts. Return whether that ends a session."""
@@ -128,7 +134,7 @@ class Workplace:
     def confirm_choice(self, request: PrepareRequest, order: Order, transcript: Transcript) -> None:
         if self._projects is not None and (name := self._projects.find_name(order.project)):
             self._projects.record_choice(self._channel, request, name)
-            transcript.add_remark(self._projects.describe_location(self.location))
+            transcript.add_remark(self._projects.describe_location(self._displayed))
             if not order.text:
                 self._clear_description()
 

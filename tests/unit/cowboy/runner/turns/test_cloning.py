@@ -253,3 +253,17 @@ async def test_lfs_files_have_their_content_or_the_project_is_refused(shop):
     assert shop.run("git status --porcelain; cat big") == "content"
     shop.run(f"echo more >big; {COMMIT} More -a; {PUSH}")
     assert len(list(shop.home.glob("remote/lfs/objects/*/*/*"))) == 2
+
+
+async def test_the_project_command_names_the_branch_that_is_checked_out(shop):
+    await shop.open(PLAIN)
+    shop.run(f"git switch -qc fix; {COMMIT} Work; {PUSH}")
+    assert "on the branch `fix`" in await shop.runner.say("!project")
+    await shop.enter(session="second")
+    assert "on the branch `fix`" in await shop.runner.say("!project shop")
+
+
+@pytest.mark.parametrize("link", [".claude", RULES])
+async def test_rules_behind_a_link_that_the_runner_cannot_follow_are_named(shop, link):
+    remarks = await shop.open(f"{PLAIN}; mkdir -p $(dirname {link}); ln -s ~/hidden {link}")
+    assert f"the deny and ask rules in {RULES} (unreadable" in remarks

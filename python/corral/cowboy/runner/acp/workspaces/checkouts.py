@@ -94,6 +94,14 @@ class Checkouts:
         except CommandError:
             return UNKNOWN_WORK
 
+    async def read_branch(self, checkout: Path) -> str:
+        """Return the branch that is checked out, or "" if git names none."""
+        try:
+            branch = await self._git.run_in(checkout, "branch", "--show-current")
+        except (CommandError, OSError):
+            return ""
+        return branch[:BRANCH_MAX_CHARS]
+
     async def list_clones(self) -> list[Clone]:
         slots = asyncio.Semaphore(INSPECTIONS_MAX)
         # Unlike `Path.glob`, this raises no error, which would stop the runner.
@@ -104,17 +112,11 @@ class Checkouts:
     async def _inspect(self, checkout: Path, slots: asyncio.Semaphore) -> Clone:
         work = UNKNOWN_WORK
         branch = ""
-        with contextlib.suppress(CommandError, OSError):  # includes the timeout
+        with contextlib.suppress(OSError):  # includes the timeout
             async with asyncio.timeout(LISTING_TIMEOUT_S), slots:
                 work = await self.describe_work(checkout)
-                branch = await self._git.run_in(checkout, "branch", "--show-current")
-        return Clone(
-            _parse_project(checkout),
-            str(checkout),
-            branch[:BRANCH_MAX_CHARS],
-            work,
-            self._is_busy(checkout),
-        )
+                branch = await self.read_branch(checkout)
+        return Clone(_parse_project(checkout), str(checkout), branch, work, self._is_busy(checkout))
 
     def _mark_used(self, checkout: Path) -> bool:
         """Return whether the checkout exists. The least recently used one is removed first."""

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from corral.core.crashpoints import crashpoint
 from corral.core.system.mounts import is_usable_folder
+from corral.core.text import storable
 from corral.cowboy.config import DEFAULT_PROJECT
 from corral.cowboy.runner.acp import crashpoints, session
 from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
@@ -155,6 +156,13 @@ class Projects:
             channel.create()  # and its parent
             place.write_record(RECORD, {"name": name}, flush=True)
         crashpoint(crashpoints.PROJECT_CHOSEN)
+
+    async def find_current(self, location: Location) -> Location:
+        """Return the location for display, with the branch that the agent may have switched to."""
+        if not (location.branch and is_usable_folder(location.directory)):
+            return location
+        branch = await self._checkouts.read_branch(location.directory)
+        return location._replace(branch=storable(branch).replace("`", "'") or location.branch)
 
     def describe_location(self, location: Location) -> str:
         if not location.project:

@@ -135,6 +135,7 @@ class Safeguards:
             target.chmod(0o700 if file.stat().st_mode & 0o111 else 0o600)
 
     def _merge_rules(self, root: Path, name: str) -> None:
+        _check_reachable(root / name)
         given = _read_object(root / name)
         committed = self._read_committed(name)
         local = self._read_committed(LOCAL_RULES)
@@ -194,6 +195,16 @@ def append(file: Path, data: bytes) -> None:
 
 def _format_pattern(name: str) -> bytes:
     return os.fsencode("/" + re.sub(r"[\\*?\[ ]", r"\\\g<0>", name) + "\n")
+
+
+def _check_reachable(file: Path) -> None:
+    """Raise `OSError` for a locked folder or a broken link, which `is_file` may take for absent."""
+    for path in (file.parent, file):
+        try:
+            path.lstat()
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        path.stat()
 
 
 def _read_object(file: Path) -> dict[str, Any]:
