@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import shlex
 import shutil
 import sys
 from collections.abc import Sequence
@@ -36,7 +37,11 @@ def read_plan(directory: Path, agent: str | None) -> SandboxPlan:
         (agent,) = stored
     if agent not in stored:
         raise UsageError(f"--agent must name an agent with a sandbox: {', '.join(stored)}")
-    return strictjson.parse(SandboxPlan, files.read_text(stored[agent]))
+    plan = strictjson.parse(SandboxPlan, files.read_text(stored[agent]))
+    if os.path.realpath(plan.home.parent) != os.path.realpath(stored[agent].parent):
+        command = f"{hints.program()} up --dir {shlex.quote(str(directory))}"
+        raise UsageError(f"{directory} was restored or moved", hint=f"start it once: {command}")
+    return plan
 
 
 def build_login_command(plan: SandboxPlan) -> list[str]:

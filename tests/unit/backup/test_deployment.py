@@ -14,20 +14,26 @@ from corral.local.backups.layout import FILES, LAYOUT_FILE, Layout
 from corral.local.backups.restore import restore
 from corral.local.stack import lifecycle
 
+CLONES = "state/scout/channels/checkouts-scout/a2a"
 
-@pytest.fixture
-def folder(house, monkeypatch):
-    """A deployment without stores. Its file `state` has changed since the backup."""
+
+def back_up(house, folder, monkeypatch):
     monkeypatch.setattr(os, "sync", lambda: None)  # it would wait for every other test
-    folder = house.base / "up"
-    house.put({"up/state": b"old"})
-    (folder / "link").symlink_to(house.lib)
     layout = Layout(directory=folder, agents=[], postgres_major=None, synapse_database="sqlite")
     writers = {
         LAYOUT_FILE: lambda file: file.write(layout.model_dump_json().encode()),
         FILES: lambda file: archive.pack(folder, file, lambda _: False, {}),
     }
     create_backup(house.host, house.target, print, writers)
+
+
+@pytest.fixture
+def folder(house, monkeypatch):
+    """A deployment without stores. Its file `state` has changed since the backup."""
+    folder = house.base / "up"
+    house.put({"up/state": b"old"})
+    (folder / "link").symlink_to(house.lib)
+    back_up(house, folder, monkeypatch)
     house.put({"up/state": b"new"})
     return folder
 
@@ -56,6 +62,18 @@ def test_replaced_state_is_kept_and_the_restored_one_is_private(house, folder):
     ]
     assert (folder / "link").is_symlink()
     assert up_options.parse(["--dir", str(folder)]).dir == folder
+
+
+@pytest.mark.parametrize("name", [".git/config", ".claude/settings.local.json"])
+def test_a_clones_hooks_and_rules_follow_it_to_another_folder(house, monkeypatch, name):
+    old, new = house.base / "up", house.base / "new"
+    content = f'"{old}/{CLONES}/shop/file"'.encode()
+    house.put({f"up/{CLONES}/shop/{name}": content, f"outside/{name}": content})
+    (old / CLONES / "link").symlink_to(house.base / "outside")
+    back_up(house, old, monkeypatch)
+    restore(new, house.target, print, replace=False)
+    assert (new / CLONES / "shop" / name).read_text() == f'"{new}/{CLONES}/shop/file"'
+    assert (house.base / "outside" / name).read_bytes() == content
 
 
 def test_nothing_starts_after_an_interrupted_restore(house, folder, monkeypatch):

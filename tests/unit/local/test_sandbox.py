@@ -4,7 +4,9 @@ import pytest
 
 from corral.core.errors import CorralError
 from corral.cowboy.runner.sandbox.programs import list_program_paths
-from corral.local import up_options
+from corral.local import sandbox, up_options
+from corral.local.backups.create import _list_outside
+from corral.local.config import sandboxes
 from corral.local.config.agents import read_agent
 from tests.harness.agents.lab import write, write_script
 
@@ -77,3 +79,17 @@ def test_a_program_that_the_agent_can_change_brings_nothing_from_outside(tmp_pat
         assert key in {path.resolve() for path in list_program_paths([str(program)], "")}
         confined = list_program_paths([str(program)], "", [work])
         assert key not in {path.resolve() for path in confined}
+
+
+def test_a_moved_deployment_does_not_log_in_to_the_original_home(configure, tmp_path):
+    (old := tmp_path / "up").mkdir()
+    sandboxes.store_plans(configure("--sandbox -- cat").description.agents, old)
+    assert sandbox.read_plan(old, None).home == old / "homes/scout"
+    with pytest.raises(CorralError, match="start it once"):
+        sandbox.read_plan(old.rename(tmp_path / "new"), None)
+
+
+@pytest.mark.parametrize("is_confined", [False, True])
+def test_a_backup_does_not_call_a_private_homes_login_absent(tmp_path, is_confined):
+    lines = _list_outside({"agents": {"scout": {"sandbox": is_confined}}}, tmp_path)
+    assert ("private home is in the backup" in lines[-1]) == is_confined

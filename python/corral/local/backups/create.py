@@ -99,4 +99,7 @@ def _list_outside(tables: Tables, directory: Path) -> list[str]:
             paths += [project["path"] for project in table.get("projects", {}).values()]
             outside = [path for path in paths if path and not Path(path).is_relative_to(directory)]
             lines += [f"{path} ({key}.{name})" for path in outside]
-    return [*lines, "the agents' programs, logins and histories, such as ~/.claude or ~/.codex"]
+    last = "the agents' programs, logins and histories, such as ~/.claude or ~/.codex"
+    if any(table.get("sandbox") for table in tables.get("agents", {}).values()):
+        last += "; but a sandbox's private home is in the backup, with its login"
+    return [*dict.fromkeys(lines), last]

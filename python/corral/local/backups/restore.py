@@ -18,6 +18,7 @@ from corral.backup.paths import DEPLOYMENT
 from corral.backup.restore import RestoreRun, verify_backup
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
+from corral.cowboy.runner.acp.workspaces.safeguards import LOCAL_RULES
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.backups.outside import list_unusable
 from corral.local.config.edited import list_edited
@@ -29,6 +30,7 @@ from corral.local.stack import lifecycle, location
 from corral.local.stack.bridge import create_databases
 
 DESCRIPTIONS: Final = ("corral.toml", ".corral.toml.generated", "agent.json")
+CLONE_SETTINGS: Final = (".git/config", LOCAL_RULES)
 Tell = Callable[[str], None]
 
 
@@ -48,6 +50,7 @@ def restore(directory: Path, source: Path, tell: Tell, *, replace: bool) -> None
         except OSError as error:
             raise StorageError(f"{error.filename or directory}: {error.strerror}") from error
         _relocate_files(original.directory, directory)
+        _relocate_clones(LocalHost.of(original).agent_folder, host.agent_folder)
         run = RestoreRun(host, source, tell, _adopt(manifest, host), False, host.synapse)
         _restore_stores(host, run)
         os.sync()
@@ -142,6 +145,24 @@ def _relocate_files(old: Path, new: Path) -> None:
             config = _relocate(json.loads(files.read_text(version)), old, new)
             # The edited file stays different from its copy, even if the edit was only cosmetic.
             write_private(version, json.dumps(config, indent=2) + "\n" * (1 + (version == path)))
+
+
+def _relocate_clones(old: Path, new: Path) -> None:
+    """A clone's `core.hooksPath` and deny rules can name its path, and would stop applying."""
+    old, new = Path(os.path.realpath(old)), new.resolve()
+    if old == new:
+        return
+    for name in CLONE_SETTINGS:
+        is_json = name == LOCAL_RULES
+        before, after = (
+            os.fsencode(json.dumps(f"{folder}/state/", ensure_ascii=is_json)[1:-1])
+            for folder in (old, new)
+        )
+        for path in new.glob(f"state/*/channels/checkouts-*/*/*/{name}"):
+            # The agent may have put a link there.
+            if os.path.realpath(path) == str(path) and path.is_file():
+                path.chmod(path.stat().st_mode | 0o600)
+                path.write_bytes(path.read_bytes().replace(before, after))
 
 
 def _relocate(value: Any, old: Path, new: Path) -> Any:
