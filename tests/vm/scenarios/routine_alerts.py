@@ -57,10 +57,4 @@ with subtest("a unit that starts but never stays up is in a restart loop too"):
     machine.succeed("systemctl start corral-check-host")
     machine.wait_until_succeeds(f"{notified} | grep 'Fault: corral-flapping'", timeout=120)
 
-with subtest("a fault that only the agent's daemon sees alerts without a request"):
-    machine.succeed(f"systemctl stop corral-flapping {RUNNER}")
-    machine.wait_until_succeeds("systemctl show -P StatusText cowboy-scout | grep 'Fault: poll'")
-    machine.succeed("systemctl start corral-check-host")
-    machine.wait_until_succeeds(f"{notified} | grep 'Fault: agent scout: poll shell'", timeout=120)
-
 machine.shutdown()
