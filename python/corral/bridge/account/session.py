@@ -137,9 +137,7 @@ class Account:
             status = f"{advice.text} ({advice.hint})"
         if self._may_log_in:
             with contextlib.suppress(LedgerError):
-                await self._ledger.execute(
-                    SQL["save_problem_with_reason"], self.user_id, problem, reason
-                )
+                await self._ledger.execute(SQL["save_problem"], self.user_id, problem, reason)
             Notifier.from_environment().status(f"{self.user_id} {status}")
 
     async def check_ownership(self) -> str | None:

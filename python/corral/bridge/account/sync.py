@@ -157,7 +157,7 @@ class AccountSync:
         self._batches = known
         await self._announce_batches(row["batches"])
         if account.problem is None and row["problem"] is not None:
-            await self.ledger.execute(SQL["save_problem"], account.user_id, None)
+            await self.ledger.execute(SQL["save_problem"], account.user_id, None, None)
 
     async def _announce_batches(self, batches: int) -> None:
         async with self._announcing:

@@ -26,9 +26,6 @@ UPDATE bridge_accounts
 RETURNING *;
 
 -- name: save_problem
-UPDATE bridge_accounts SET problem = $2, problem_reason = NULL WHERE user_id = $1;
-
--- name: save_problem_with_reason
 UPDATE bridge_accounts SET problem = $2, problem_reason = $3 WHERE user_id = $1;
 
 -- name: mark_restored

@@ -30,9 +30,9 @@ IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metada
 NOTICE_KEY: Final = "urn:corral:a2a:notice:1"
 NOTHING_RAN: Final = "Nothing ran this time."  # ends a notice's first line, if that is certain
 INTERRUPTED_OUTCOMES: Final = ("interrupted", "poisoned")  # the agent may have done any part
-# In a task's metadata: `{"amount": …}`, and `"pending": true` while an ended task may add more.
 WORK_ENDING: Final = "There may be more."  # ends the line of a notice that lists what was done
 HELD_OUTCOME: Final = "held"  # the notice of a working task that waits for an operator
+# In a task's metadata: `{"amount": …}`, and `"pending": true` while an ended task may add more.
 COST_KEY: Final = "urn:corral:a2a:cost:1"
 
 # Item keys and their names in a 1.0 part and in the `file` object of a 0.3 part.

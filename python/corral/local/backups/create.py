@@ -14,13 +14,15 @@ from corral.local.config import agents, description, file, last_start, toml_text
 from corral.local.config.paths import locate_files
 from corral.local.config.toml_text import Tables
 from corral.local.stack import lifecycle
+from corral.local.stack.account_status import SOCKET_FILE
+from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
 from corral.programs import NETWORK_FILE
 
 # Each start creates these again, or another part of the backup has them.
 TRANSIENT: Final = (
-    "lock", "env", "database", "usage.txt", file.LINK_NAME, file.COPY_NAME, f"{REPLACED}*", "pg",
-    "synapse/synapse.*", "synapse/media", "synapse/signing.key", NETWORK_FILE, "notify",
-    "failure.txt",
+    "lock", "env", "database", USAGE_FILE, file.LINK_NAME, file.COPY_NAME, f"{REPLACED}*", "pg",
+    "synapse/synapse.*", "synapse/media", "synapse/signing.key", NETWORK_FILE, SOCKET_FILE,
+    FAILURE_FILE,
 )  # fmt: skip
 TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from corral.core.errors import ConfigError
 from corral.cowboy.runner.acp import mcp
+from corral.cowboy.runner.acp.workspaces.repository import follow_git_file
 from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.cowboy.runner.sandbox.layout import TEMPORARY, is_within
 from corral.local import hints, unit_file
@@ -69,9 +70,7 @@ def _protect_sources(name: str, agent: OwnAgent) -> list[Path]:
     """Return what must be read-only: Corral clones outside the sandbox, and trusts the source."""
     sources = _list_projects(agent, "clone")
     for source in tuple(sources):
-        with contextlib.suppress(OSError, ValueError):  # only a worktree has this file
-            link = (source / ".git").read_text(encoding="utf-8").removeprefix("gitdir:").strip()
-            folder = Path(os.path.realpath(source / link))
+        if folder := follow_git_file(source):
             sources.append(folder.parents[1] if folder.parent.name == "worktrees" else folder)
     real = [Path(os.path.realpath(source)) for source in sources]
     for path in (*map(Path, agent.sandbox_writable), *_list_projects(agent, "shared")):

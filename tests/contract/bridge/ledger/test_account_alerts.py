@@ -16,7 +16,7 @@ ALERTS = "!alerts:example.org"
 async def test_the_problem_of_an_earlier_start_is_no_alert(chat, start, monkeypatch):
     monkeypatch.setattr(ownership, "SETTLE_S", 0.5)  # the first checks precede the first sync
     await session.add_account(chat.ledger, SCOUT, chat.url)
-    await chat.ledger.execute(session.SQL["save_problem"], SCOUT, "password_wrong")
+    await chat.ledger.execute(session.SQL["save_problem"], SCOUT, "password_wrong", None)
     await start(operator=ALICE)
     await report(chat, "disk")
     await chat.wait_for_post("Fault: disk", DIRECT)

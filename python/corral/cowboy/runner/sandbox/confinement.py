@@ -163,7 +163,8 @@ class Sandbox:
 
     def _can_change(self, path: Path) -> bool:
         real, links = trace_links(path)
-        return any(is_within(step, self._list_changeable()) for step in (*links, real))
+        changeable = self._list_changeable()
+        return any(is_within(step, changeable) for step in (*links, real))
 
     def _list_changeable(self) -> list[Path]:
         paths = (self.plan.home, *self.plan.writable, *self.plan.workplaces)

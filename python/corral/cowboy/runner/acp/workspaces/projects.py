@@ -30,7 +30,6 @@ from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 
-RECORD = PROJECT_RECORD
 DESCRIPTION_RECORD = "clone-description"  # until a reply has it; the first start may fail
 _COMMAND = re.compile(rb"\s*!projects?(?:\s+(\S+))?(?:\s+|\Z)", re.IGNORECASE)
 
@@ -147,14 +146,14 @@ class Projects:
         channel.create()
         channel.clear_session()  # first: a session must never be loaded in another directory
         Lineage(channel, location.first_session).join(location.project)
-        channel.write_record(RECORD, {"name": location.project}, flush=True)
+        channel.write_record(PROJECT_RECORD, {"name": location.project}, flush=True)
         return had_session
 
     def record_choice(self, channel: Channel, request: PrepareRequest, name: str) -> None:
         """Store a sender's choice for the chat's later conversations."""
         if (place := channel.find_place(request.chat)) is not channel:
             channel.create()  # and its parent
-            place.write_record(RECORD, {"name": name}, flush=True)
+            place.write_record(PROJECT_RECORD, {"name": name}, flush=True)
         crashpoint(crashpoints.PROJECT_CHOSEN)
 
     async def find_current(self, location: Location) -> Location:
@@ -218,6 +217,6 @@ class Projects:
 
 def _read_name(channel: Channel) -> str:
     """A damaged record names a project that does not exist, and so leads to no other directory."""
-    if not channel.has_record(RECORD):
+    if not channel.has_record(PROJECT_RECORD):
         return ""
-    return str(channel.read_record(RECORD).get("name", "(unknown)"))
+    return str(channel.read_record(PROJECT_RECORD).get("name", "(unknown)"))

@@ -108,12 +108,19 @@ def resolve(*parts: str | Path) -> Path:
     return Path(os.path.realpath(Path(*parts)))
 
 
+def follow_git_file(source: Path) -> Path | None:
+    """Return the directory that the `.git` file of a worktree or submodule names."""
+    with contextlib.suppress(OSError, ValueError):
+        link = (source / ".git").read_text(encoding="utf-8")
+        return resolve(source, link.removeprefix("gitdir:").strip())
+    return None
+
+
 def _write_trust(git: Git, source: str, directory: Path) -> str:
     """Trust this one repository, whoever owns it. `git -c` would not reach git's children."""
     paths = [f"{path}{end}" for path in (source, resolve(source)) for end in ("", "/.git")]
-    with contextlib.suppress(OSError, ValueError):  # only a worktree or submodule has this file
-        link = Path(source, ".git").read_text(encoding="utf-8")
-        paths.append(str(resolve(source, link.removeprefix("gitdir:").strip())))
+    if linked := follow_git_file(Path(source)):
+        paths.append(str(linked))
     settings = [Setting("include.path", git.environment.get("GIT_CONFIG_SYSTEM", "/etc/gitconfig"))]
     settings += [Setting("safe.directory", path) for path in paths]
     file = directory / ".gitconfig"
