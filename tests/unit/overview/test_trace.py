@@ -37,7 +37,7 @@ THE_TASK: dict[str, Any] = {
 }  # fmt: skip
 THE_TURN: dict[str, Any] = {
     "turn_id": TURN, "state": "done", "outcome": "completed", "starts": 1, "thread": TASK,
-    "received_at_ms": 1_767_225_603_000, "outbox_id": OUTBOX,
+    "received_at_ms": 1_767_225_603_000, "started_at_ms": 1_767_225_603_000, "outbox_id": OUTBOX,
 }  # fmt: skip
 CASE: dict[str, Any] = {
     "source": "a2a", "entry": ENTRY, "verdict": "answered", "sentence": "It was answered.",

@@ -109,7 +109,7 @@ class Daemon:
         handlers = operations.table() | LookupHandlers(self, operations).table()
         handlers["drain"] = self._drain.renew
         control = ControlServer(self.settings.control_socket(self.agent), handlers)
-        replies = self._make_reply_server(operations)
+        replies = await asyncio.to_thread(self._make_reply_server, operations)
         stop = asyncio.Event()
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):

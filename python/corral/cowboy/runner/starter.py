@@ -30,7 +30,7 @@ from corral.cowboy.runner.plan import (
 )
 from corral.cowboy.runner.protocol import Clones, PrepareRequest, Progress, RunnerEvent
 from corral.cowboy.runner.run import EchoRun, ExecRun
-from corral.cowboy.runner.sandbox.confinement import UNAVAILABLE, Grant
+from corral.cowboy.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordStore, RunRecord
@@ -174,7 +174,7 @@ class Starter:
                     self._store.save(record)
                     return Started(EchoRun(plan, request.prompt, on_over), record)
                 case TamqPlan() if self._launcher.sandbox:
-                    raise RefusedError("a sandbox cannot confine a live session; ask the operator")
+                    raise RefusedError(LIVE_SESSION)
                 case TamqPlan():
                     self._store.save(record)
                     return Started(TamqRun(plan, request, on_over), record)

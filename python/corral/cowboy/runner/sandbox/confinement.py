@@ -29,6 +29,7 @@ SYSTEM: Final = tuple(map(Path, (
 )))  # fmt: skip
 PROBE_TIMEOUT_S: Final = 20
 UNAVAILABLE: Final = "its sandbox cannot start; ask the operator"
+LIVE_SESSION: Final = "a sandbox cannot confine a live session; ask the operator"
 _NOT_VISIBLE_STATUS: Final = 97
 _INSTALL_HINT: Final = "install the package bubblewrap, such as: sudo apt install bubblewrap"
 _NAMESPACE_HINT: Final = (
