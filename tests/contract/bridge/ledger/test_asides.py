@@ -2,6 +2,7 @@
 
 import pytest
 
+from corral.bridge.ledger import restores
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import BOB
 from tests.unit.bridge.sample_events import reply
@@ -30,6 +31,16 @@ async def test_an_aside_needs_a_retry_after_a_no_and_another_post_ends_the_bare_
     assert chat.prompts == ["ask x", "no"]
     await chat.ask("!retry", room=DIRECT)
     assert chat.prompts[2:] == ["reply ship it"]
+
+
+async def test_a_restored_aside_may_have_reached_the_agent(chat):
+    await chat.start()
+    aside = await write_aside(chat)
+    await chat.ledger.execute("UPDATE bridge_storage SET storage_id = 'the original'")
+    await chat.ledger.execute(restores.SQL["detect"])
+    await chat.ledger.execute(EXPIRE)
+    assert await chat.outcome(aside) == "may_have_run"
+    assert "reply ship it" not in chat.prompts
 
 
 async def test_a_bare_yes_counts_after_hints_and_releases_the_aside(chat):
