@@ -104,6 +104,7 @@ def restart(*, now: bool = False) -> int:
     passwords = account_up.ask_passwords(configuration.description, directory)
     with nullcontext() if _has_process(state) else lifecycle.locked(directory):
         account_up.store_passwords(passwords)
+        account_up.plan_signing(given, may_ask=True)
     return _restart_unit(state, directory, now=now)
 
 

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from corral.cowboy import planned_restart
-from corral.local import say, unit_file
+from corral.local import cross_signing, say, unit_file
 from corral.local.backups.outside import list_unusable
 from corral.local.lookup import find_deployment
 from corral.local.sandbox import read_plan
@@ -168,6 +168,15 @@ def test_a_mistake_in_an_edited_json_file_prevents_a_restart(served, mistake):
         for command in ("up --check", "service restart"):
             assert f"{served}/bridge.json" in run(command, 78).stderr
     assert not jobs
+
+
+def test_a_restart_in_a_terminal_asks_about_the_keys_of_a_new_account(served, monkeypatch):
+    monkeypatch.setattr(cross_signing, "has_terminal", lambda: True)
+    edit(served, "@bot:", "@other:")
+    with running(served):
+        run("service restart")
+    plan = json.loads((served / cross_signing.PLAN_FILE).read_text())
+    assert plan == {"replace": [], "ask": ["@other:example.org"]}
 
 
 def test_a_folder_that_is_gone_is_named_with_its_setting(served):
