@@ -63,6 +63,15 @@ def test_the_path_without_access_is_named(top, path, checkout, changed, mode, pr
     assert "owner, group, mode" in caught.value.hint
 
 
+def test_an_empty_mount_point_is_not_blamed_on_its_mode(top, monkeypatch):
+    (top / "disk").mkdir()
+    (top / "disk").chmod(0o555)
+    (top / "fstab").write_text(f"/dev/sdz {top}/disk ext4\n")
+    monkeypatch.setattr("corral.core.system.mounts.FSTAB", top / "fstab")
+    with without_root():
+        assert "not mounted" in find_project_problem({"path": f"{top}/disk", "checkout": "shared"})
+
+
 @pytest.mark.parametrize(
     ("checkout", "mode", "umask"),
     [

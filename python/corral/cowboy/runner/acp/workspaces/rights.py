@@ -8,6 +8,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from corral.core.system.mounts import is_usable_folder
+
 # The check is frequent, so it leaves out single loose objects.
 _REPOSITORY_PARTS = (
     "HEAD", "config", "packed-refs", "refs", "refs/*", "refs/heads/*",
@@ -27,7 +29,7 @@ def find_denial(project: Mapping[str, str]) -> Denial | None:
     for path in [top] if is_shared else _list_repository(top):
         if _is_unreadable(path):
             return Denial(path, "cannot be read")
-    if is_shared and os.access(top, os.X_OK) and not os.access(top, os.W_OK):
+    if is_shared and not os.access(top, os.W_OK) and is_usable_folder(top):
         return Denial(top, "cannot be written")
     return None
 
