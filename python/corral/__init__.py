@@ -4,7 +4,7 @@ import sys
 
 from corral.renamed import Finder
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 # Every program imports this package before any module that exists only on Linux.
 if sys.platform != "linux":
