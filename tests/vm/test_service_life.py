@@ -17,7 +17,8 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
 from tests.contract.compat.releases import extract_release
 from tests.contract.local.test_install import PIP, build
-from tests.vm import servers
+from tests.vm import servers, unpushed_work
+from tests.vm.image import ROOT
 from tests.vm.test_install import KEY, UID, Guest, describe_host, install_wheel, start_guest
 
 WAIT_S = 180
@@ -27,13 +28,23 @@ PASSWORD = "correct-horse"
 INSTALL = (
     "corral service install --account @bot:corral.test --allow @me:corral.test "
     f"--homeserver {URL} --password-file ~/password --env KEY "
-    "--bridge-setting encryption=false --bridge-setting alert_after_s=2 -- sh"
+    "--bridge-setting encryption=false --bridge-setting alert_after_s=2 "
+    "--bridge-setting schedule_interval_min_s=1 -- sh"
 )
 MIRROR = """
 [agents.mirror]
 comand = ["rev"]
 working_directory = "~/mounted"
 account = "@mirror:corral.test"
+account_password_file = "~/password"
+"""
+CODER = """
+[agents.coder]
+kind = "acp"
+command = ["python3", "-IS", "/srv/stub_agent.py"]
+working_directory = "~/coder"
+projects.shop.path = "~/shop"
+account = "@coder:corral.test"
 account_password_file = "~/password"
 """
 HOMESERVER_CONFIG = """\
@@ -126,7 +137,7 @@ def start_homeserver(bob):
     unit = "/usr/lib/systemd/system/homeserver.service"
     bob.run_as_root(f"printf %s {shlex.quote(HOMESERVER_UNIT)} >{unit}")
     bob.run_as_root("systemctl start homeserver")
-    for name in ("bot", "mirror"):
+    for name in ("bot", "mirror", "coder"):
         Phone(bob, name).call("POST", "/logout", {})
 
 
@@ -144,6 +155,32 @@ def install_service(guest, phone):
     printed = guest.run(f"KEY={shlex.quote(KEY)} {INSTALL}")
     phone.check_key()
     return re.search("Deployment: (.*)", printed)[1]
+
+
+def leave_work(guest, phone, directory):
+    source = shlex.quote((ROOT / unpushed_work.AGENT).read_text())
+    guest.run_as_root(f"umask 022; printf %s {source} >/srv/stub_agent.py")
+    guest.run(f"cd; mkdir coder; {unpushed_work.CREATE_PROJECT}")
+    guest.run(f"printf %s {shlex.quote(CODER)} >>{directory}/corral.toml")
+    guest.run(f"corral service install --dir {directory}")
+    phone.ask("coder", unpushed_work.LEAVE, "left")
+    phone.ask("coder", "!schedule every 10s sh expr 4700 + 11", "4711")
+
+
+def find_work(guest, phone):
+    phone.expect("4711", phone.read())
+    phone.send("coder", "!unschedule all")
+    phone.ask("coder", unpushed_work.SHOW, unpushed_work.SHOWN)
+    assert unpushed_work.LISTED in guest.run("corral clones")
+
+
+def turn_on_sandbox(guest, phone, directory):
+    probe = f"sh test -r {guest.home}/password && echo readable || echo hidden"
+    phone.ask("coder", probe, "readable")
+    guest.run(f"sed -i '/^.agents.coder.$/a sandbox = true' {directory}/corral.toml")
+    guest.run("corral service restart")
+    phone.ask("coder", probe, "hidden")
+    phone.ask("coder", unpushed_work.SHOW, unpushed_work.SHOWN)
 
 
 def upgrade(guest, phone, wheel, directory):
@@ -245,6 +282,8 @@ def roll_back(guest, phone, wheel, directory):
     install_wheel(guest, wheel)
     guest.run(f"corral service install --dir {directory}")
     phone.check_key()
+    phone.send("coder", "!unschedule all")
+    phone.ask("coder", unpushed_work.SHOW, unpushed_work.SHOWN)
 
 
 def uninstall_from_chat(guest, phone):
@@ -270,7 +309,10 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
         install_wheel(guest, old)
         run_trial(guest)
         directory = install_service(guest, phone)
+        leave_work(guest, phone, directory)
         upgrade(guest, phone, new, directory)
+        find_work(guest, phone)
+        turn_on_sandbox(guest, phone, directory)
 
         run_trial(guest)
         assert install_service(guest, phone) == directory

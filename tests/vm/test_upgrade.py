@@ -9,6 +9,7 @@ import shlex
 import shutil
 import tomllib
 import uuid
+from pathlib import Path
 
 import pytest
 
@@ -16,12 +17,12 @@ from corral import __version__
 from corral.local.servers import wait
 from tests.contract.compat.releases import extract_release
 from tests.nix.render.places import OURS
-from tests.vm import container
+from tests.vm import container, unpushed_work
 from tests.vm.image import HERE, PREFIX, ROOT, image
 from tests.vm.payload import SYSTEM_PROFILE, WRAPPER, File
 from tests.vm.scenario import NONE_YET, Scenario, prepared, render, say
 
-HOST = HERE / "upgraded.nix"
+HOSTS = {"0.3": HERE / "upgraded.nix", "0.4": HERE / "upgraded-projects.nix"}
 OLD = "nix/store/00000000000000000000000000000000-corral-release"
 CERTIFICATE = "/var/lib/tls/certificate.pem"
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
@@ -31,10 +32,10 @@ WAIT_S = 300
 def render_release(release, folder):
     """The host by the release's modules. The stubs of NixOS and its servers are today's."""
     extract_release(release, folder, "modules", "python", "services")
-    for part in ("tests/nix", "tests/vm"):
+    for part in ("tests/nix", "tests/vm", Path(unpushed_work.AGENT).parent):
         shutil.copytree(ROOT / part, folder / part, ignore=shutil.ignore_patterns("__pycache__"))
     (folder / "tests/__init__.py").touch()
-    host = render(folder / HOST.relative_to(ROOT), root=folder)
+    host = render(folder / HOSTS[release].relative_to(ROOT), root=folder)
     install_release(host, folder / "python")
     return host
 
@@ -82,6 +83,11 @@ class Guest:
         assert "m.room.encrypted" not in posts
         return [sum(word in post for post in posts) for word in words]
 
+    def ask_smith(self, text):
+        """Return the last post before the echo of a probe."""
+        self.use_phone(f"--no-wait smith {text}")
+        return self.use_phone(f"smith {uuid.uuid4().int}")[-2]
+
     def deliver(self, text):
         headers = f"-H 'Authorization: Bearer the-token-of-the-builds' -H 'Idempotency-Key: {text}'"
         url = "https://localhost/hooks/ci"
@@ -107,7 +113,7 @@ class Guest:
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("release", ["0.3", "0.4"])
+@pytest.mark.parametrize("release", HOSTS)
 def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
     release, tmp_path, session_seed
 ):
@@ -115,7 +121,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
     if contained and (why := container.missing()):
         pytest.skip(why)
     host = render_release(release, tmp_path)
-    host.specialisations["current"] = render(HOST)
+    host.specialisations["current"] = render(HOSTS[release])
     scenario = Scenario("upgrade", NONE_YET, {"machine": host}, contained=contained)
     with prepared(scenario, session_seed) as run:
         guest = Guest(run.names()["machine"])
@@ -123,6 +129,9 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
         guest.check_release(f"{release}.0", OLD)
         guest.start_phone()
         guest.use_phone("scout before")
+        if release != "0.3":
+            guest.run(f"cd /srv; {unpushed_work.CREATE_PROJECT}")
+            assert "left" in guest.ask_smith(unpushed_work.LEAVE)
         guest.run("corral backup /var/before-upgrade")
 
         # One request waits in Redis, and everything else in the bridge's ledger.
@@ -144,6 +153,10 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
         words = ("BEFORE", "WAITING", "QUEUED", "OLD-BUILD", "NEW-BUILD")
         assert guest.count_posts(*words) == [1] * len(words)
         assert "yearly" in guest.run("a2a-bridge schedules list")
+        if release != "0.3":
+            assert unpushed_work.LISTED in guest.run("corral clones")
+            guest.use_phone("--no-wait smith !new")
+            assert unpushed_work.SHOWN in guest.ask_smith(unpushed_work.SHOW)
         guest.run("corral restore --check /var/before-upgrade")
 
         guest.wait_for_open_jobs(0)
