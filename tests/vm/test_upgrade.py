@@ -84,9 +84,9 @@ class Guest:
         return [sum(word in post for post in posts) for word in words]
 
     def ask_smith(self, text):
-        """Return the last post before the echo of a probe."""
+        """Return all of the agent's posts, once it has also echoed a probe."""
         self.use_phone(f"--no-wait smith {text}")
-        return self.use_phone(f"smith {uuid.uuid4().int}")[-2]
+        return "\n".join(self.use_phone(f"smith {uuid.uuid4().int}"))
 
     def deliver(self, text):
         headers = f"-H 'Authorization: Bearer the-token-of-the-builds' -H 'Idempotency-Key: {text}'"
