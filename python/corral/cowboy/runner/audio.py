@@ -2,13 +2,10 @@
 
 import mimetypes
 import re
-import struct
 from typing import Final
 
 from corral.cowboy.attachments import Attachment
-
-OPUS_RATE_HZ: Final = 48_000  # of an Opus stream's positions, whatever was recorded
-HEADER_MAX_BYTES: Final = 4096
+from corral.cowboy.runner import audio_lengths
 
 _CONTAINERS: Final = re.compile(
     rb"(?P<ogg>OggS.{24,278}?(?:OpusHead|\x01vorbis))|(?P<wav>RIFF.{4}WAVE)|(?P<flac>fLaC)"
@@ -16,7 +13,12 @@ _CONTAINERS: Final = re.compile(
     re.DOTALL,
 )
 _UNTYPED: Final = ("", "application/octet-stream", "application/ogg")
-_OGG_PAGE: Final = b"OggS\0"
+_READERS: Final = {
+    "ogg": audio_lengths.read_ogg_s,
+    "wav": audio_lengths.read_wav_s,
+    "flac": audio_lengths.read_flac_s,
+    "m4a": audio_lengths.read_mp4_s,
+}
 
 
 def is_audio(attachment: Attachment) -> bool:
@@ -46,41 +48,12 @@ def choose_suffix(attachment: Attachment) -> str:
 
 
 def read_duration_s(body: bytes) -> float | None:
-    """Return the length that an Ogg, WAV, FLAC or MP4 file states, or None."""
-    try:
-        match find_container(body):
-            case "ogg":
-                return _read_ogg_duration_s(body)
-            case "wav":
-                return _read_wav_duration_s(body)
-            case "flac":
-                bits: int = struct.unpack_from(">Q", body, 18)[0]
-                return (bits & (1 << 36) - 1) / (bits >> 44)
-        return _read_mp4_duration_s(body) if body[4:8] == b"ftyp" else None
-    except (struct.error, ValueError, IndexError, ZeroDivisionError):
+    """Return the length of an Ogg, WAV, FLAC or MP4 file's audio, or None if it is unknown."""
+    container = "m4a" if body[4:8] == b"ftyp" else find_container(body)
+    if container is None:
         return None
-
-
-def _read_ogg_duration_s(body: bytes) -> float | None:
-    """The last page has the position of its last sample."""
-    rate_hz = OPUS_RATE_HZ
-    if b"OpusHead" not in body[:300]:
-        (rate_hz,) = struct.unpack_from("<I", body, body.index(b"\x01vorbis") + 12)
-    page = body.rindex(_OGG_PAGE)
-    position: int = struct.unpack_from("<q", body, page + 6)[0]
-    is_same_stream = body[page + 14 : page + 18] == body[14:18]
-    return position / rate_hz if is_same_stream and position >= 0 else None
-
-
-def _read_wav_duration_s(body: bytes) -> float:
-    """A streamed file does not state its size, so that is measured."""
-    header = body[:HEADER_MAX_BYTES]
-    bytes_per_s: int = struct.unpack_from("<I", header, header.index(b"fmt ") + 16)[0]
-    return (len(body) - header.index(b"data") - 8) / bytes_per_s
-
-
-def _read_mp4_duration_s(body: bytes) -> float | None:
-    header = body.index(b"mvhd", body.index(b"moov")) + 4
-    layout = ">20xIQ" if body[header] == 1 else ">12xII"
-    ticks_per_s, ticks = struct.unpack_from(layout, body, header)
-    return None if ticks in (2**32 - 1, 2**64 - 1) else float(ticks / ticks_per_s)
+    try:
+        length_s = _READERS[container](body)
+    except audio_lengths.UNKNOWN:
+        return None
+    return length_s if length_s > 0 else None

@@ -53,7 +53,9 @@ class Transcriber:
 
         When this returns, all of its processes are gone. `stop` kills them.
         """
-        if problem := voice_texts.check_length(file, self.plan.audio_max_s):
+        if problem := await asyncio.to_thread(
+            voice_texts.check_length, file, self.plan.audio_max_s
+        ):
             return Hearing(file, problem=problem), b""
         token = secrets.token_hex(16)
         directory = self._scratch / f"{token}.audio"

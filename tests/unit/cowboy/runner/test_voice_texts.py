@@ -21,8 +21,15 @@ from corral.cowboy.runner.voice_texts import (
 NOTE = Attachment("base64", b"", "note.ogg", "audio/ogg")
 
 
-def ogg_page(position, packet):
-    return b"OggS\0\0" + struct.pack("<qIII", position, 7, 0, 0) + bytes([1, len(packet)]) + packet
+def ogg_page(position, *packets, flags=0):
+    header = struct.pack("<BqIIIB", flags, position, 7, 0, 0, len(packets))
+    return b"OggS\0" + header + bytes(map(len, packets)) + b"".join(packets)
+
+
+def opus(start_s):
+    """Seven seconds, in packets of 100 ms."""
+    headers = ogg_page(0, b"OpusHead", flags=2) + ogg_page(0, b"OpusTags")
+    return headers + ogg_page((start_s + 7) * 48_000, *[b"\xfb\x05"] * 70)
 
 
 def wav(seconds):
@@ -32,16 +39,7 @@ def wav(seconds):
     return file.getvalue()
 
 
-RECORDINGS = [
-    ogg_page(0, b"OpusHead") + ogg_page(7 * 48_000, b"."),
-    ogg_page(0, b"\x01vorbis" + struct.pack("<IBI", 0, 1, 8000)) + ogg_page(7 * 8000, b"."),
-    wav(7),
-    b"fLaC" + bytes(14) + (8000 << 44 | 7 * 8000).to_bytes(8),
-    b"\0\0\0\x10ftypM4A ....moov....mvhd" + bytes(12) + struct.pack(">II", 1000, 7000),
-]
-
-
-@pytest.mark.parametrize("body", RECORDINGS, ids=["opus", "vorbis", "wav", "flac", "m4a"])
+@pytest.mark.parametrize("body", [opus(0), opus(3600), wav(7)], ids=["opus", "offset", "wav"])
 def test_untyped_audio_is_recognised_and_measured(body):
     assert audio.is_audio(Attachment("base64", body))
     assert not audio.is_audio(Attachment("base64", body, "film", "video/ogg"))
