@@ -19,6 +19,7 @@ from corral.bridge.schedules import store, texts
 from corral.bridge.schedules.budget_warning import warn_of_budget
 from corral.bridge.schedules.schedule import Schedule, Source
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
+from corral.core.times.misreads import Notes, find_misreads
 from corral.core.times.recurrence import Recurrence, RecurrenceError, parse_whole
 from corral.core.wire.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX, Context, Listed
 
@@ -62,12 +63,12 @@ async def _apply_request(
 ) -> str:
     match request:
         case {"move": str(name), "when": str(when)}:
-            timing = await _parse_timing(connection, job, when, limits)
+            timing, notes = await _parse_timing(connection, job, when, "", limits)
             schedule = await _lock_own(connection, job, by, name)
             schedule = await store.move_schedule(connection, schedule, timing, limits)
             text = f"The agent moved schedule `{name}`: {texts.format_timing(schedule)}."
         case {"when": str(when), "prompt": str(prompt), **rest}:
-            timing = await _parse_timing(connection, job, when, limits)
+            timing, notes = await _parse_timing(connection, job, when, prompt, limits)
             quiet = rest.get("quiet") is True
             schedule = await store.create_schedule(
                 connection, by, timing, prompt, limits, quiet=quiet
@@ -79,17 +80,18 @@ async def _apply_request(
             return f"The agent removed schedule `{name}`."
         case _:
             raise ScheduleError("it needs `when` and `prompt`, `move` and `when`, or `remove`")
-    return text + await warn_of_budget(connection, schedule, limits.budgets)
+    return notes.add_to(text) + await warn_of_budget(connection, schedule, limits.budgets)
 
 
 async def _parse_timing(
-    connection: Connection, job: Job, when: str, limits: ScheduleLimits
-) -> tuple[Recurrence, datetime]:
+    connection: Connection, job: Job, when: str, prompt: str, limits: ScheduleLimits
+) -> tuple[tuple[Recurrence, datetime], Notes]:
     # Otherwise a schedule could multiply, and a webhook's payload could install one.
     if not job.rules.may_schedule:
         raise ScheduleError("it can make or move one only in reply to a person's message")
     now = await connection.fetchval(SQL["now"])
-    return await asyncio.to_thread(parse_whole, when, now, limits.time_zone)
+    timing = await asyncio.to_thread(parse_whole, when, now, limits.time_zone)
+    return timing, await asyncio.to_thread(find_misreads, when, prompt, now, limits.time_zone)
 
 
 async def _lock_own(connection: Connection, job: Job, by: Requester, name: str) -> Schedule:

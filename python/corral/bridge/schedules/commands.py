@@ -13,6 +13,7 @@ from corral.bridge.schedules import retries, store, texts
 from corral.bridge.schedules.budget_warning import warn_of_budget
 from corral.bridge.schedules.schedule import Schedule, Source, StopReason
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
+from corral.core.times.misreads import find_misreads
 from corral.core.times.recurrence import AHEAD_MAX, FORMS, RecurrenceError, parse_when, parse_whole
 from corral.core.wire.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 
@@ -93,16 +94,19 @@ async def _create(
     if command.attachments:
         raise ScheduleError("a schedule cannot keep files")
     written_at = await _read_written_time(connection, command)
-    recurrence, first_at, prompt = await asyncio.to_thread(
-        parse_when, text, written_at, command.time_zone or limits.time_zone
-    )
+    zone = command.time_zone or limits.time_zone
+    recurrence, first_at, prompt = await asyncio.to_thread(parse_when, text, written_at, zone)
+    when = text.rstrip().removesuffix(prompt)
+    form = "!schedule quiet {}: TEXT" if quiet else "!schedule {}: TEXT"
+    notes = await asyncio.to_thread(find_misreads, when, prompt, written_at, zone, form)
     quoted = f"{prompt}\n\n{command.quote}"
     if prompt and len(quoted.encode()) <= SCHEDULE_PROMPT_MAX_BYTES:
         prompt = quoted
     by = _make_requester(command)
     timing = recurrence, first_at
     created = await store.create_schedule(connection, by, timing, prompt, limits, quiet=quiet)
-    return texts.format_created(created) + await warn_of_budget(connection, created, limits.budgets)
+    confirmation = notes.add_to(texts.format_created(created))
+    return confirmation + await warn_of_budget(connection, created, limits.budgets)
 
 
 async def _schedule_retry(
@@ -114,7 +118,8 @@ async def _schedule_retry(
     by = _make_requester(command)
     try:
         timing = await asyncio.to_thread(parse_whole, when, written_at, zone)
-        return await retries.create_retry(connection, by, job_id, timing, limits)
+        notes = await asyncio.to_thread(find_misreads, when, "", written_at, zone)
+        return notes.add_to(await retries.create_retry(connection, by, job_id, timing, limits))
     except RecurrenceError as error:
         problem = str(error).replace(FORMS, retries.FORMS)
         return f"Not scheduled: {problem}. `!retry` alone runs it now."

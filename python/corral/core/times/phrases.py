@@ -63,7 +63,7 @@ class Phrase:
 def split_phrase(text: str) -> tuple[Phrase, str]:
     """Return the time at the start of `text`, and the rest. Raises `RecurrenceError`."""
     words = text.split(maxsplit=WORDS_MAX)[:WORDS_MAX]
-    head = " ".join(words).lower().replace("\u2019", "'") + " "
+    head = _join_words(words)
     phrase, position, has_colon = Phrase(), 0, False
     while not has_colon and (found := _match_clause(head, position)):
         match, fields = found
@@ -80,6 +80,24 @@ def split_phrase(text: str) -> tuple[Phrase, str]:
     return phrase, "".join(text.split(maxsplit=count)[count:]).strip()
 
 
+def split_clauses(when: str) -> list[str]:
+    """Return the clauses of a valid time as they are written, without the marks between them."""
+    words = when.split()
+    head = _join_words(words)
+    clauses = []
+    position = 0
+    while found := _match_clause(head, position):
+        start = head.count(" ", 0, position)
+        position = found[0].end()
+        clause = " ".join(words[start : head.count(" ", 0, position)])
+        clauses.append(clause.removesuffix(found[0]["mark"]))
+    return clauses
+
+
+def _join_words(words: Sequence[str]) -> str:
+    return " ".join(words).lower().replace("\u2019", "'") + " "
+
+
 # ---- clauses ----------------------------------------------------------------------------------
 
 _COUNTS: Final = {
@@ -87,31 +105,31 @@ _COUNTS: Final = {
     "nine": 9, "ten": 10, "eleven": 11, "twelve": 12, "fifteen": 15, "twenty": 20, "thirty": 30,
     "forty": 40, "forty-five": 45, "fifty": 50, "sixty": 60, "ninety": 90,
 }  # fmt: skip
-_COUNT = rf"(?:\d{{1,9}}(?:\.\d{{1,2}})? ?|(?:{'|'.join(_COUNTS)}) )"
-_UNIT = r"(?:(?:week|wk|day|hour|hr|minute|min|second|sec)s?|[wdhms])(?![a-z])"
+COUNT = rf"(?:\d{{1,9}}(?:\.\d{{1,2}})? ?|(?:{'|'.join(_COUNTS)}) )"
+UNIT = r"(?:(?:week|wk|day|hour|hr|minute|min|second|sec)s?|[wdhms])(?![a-z])"
 _HALF = "and a half"
 _SPAN = (
-    rf"(?P<span>half (?:an )?hour|(?:{_COUNT}|an? ) ?(?:{_HALF} )?{_UNIT}"
-    rf"(?:,?(?: and)? ?{_COUNT}{_UNIT}){{0,4}}(?: {_HALF})?)"
+    rf"(?P<span>half (?:an )?hour|(?:{COUNT}|an? ) ?(?:{_HALF} )?{UNIT}"
+    rf"(?:,?(?: and)? ?{COUNT}{UNIT}){{0,4}}(?: {_HALF})?)"
 )
-_PIECE: Final = re.compile(rf"(?P<count>{_COUNT}|an? ) ?(?P<half>{_HALF} )?(?P<unit>{_UNIT})")
+_PIECE: Final = re.compile(rf"(?P<count>{COUNT}|an? ) ?(?P<half>{_HALF} )?(?P<unit>{UNIT})")
 _MERIDIEM = r"[ap]\.? ?m\.?"
-_CLOCK = (
+CLOCK = (
     rf"(?:(?:12 )?(?:noon|midday|midnight)|\d\d?(?:[:.]\d\d){{0,2}} ?{_MERIDIEM}"
     r"|\d\d?(?::\d\d){1,2})"
 )
-_ANY_CLOCK = rf"(?:{_CLOCK}|\d\d?(?: o'?clock)?)"
+_ANY_CLOCK = rf"(?:{CLOCK}|\d\d?(?: o'?clock)?)"
 _AND = r"(?:,? and |, ?| & |/)"
-_WEEKDAY = rf"(?:{'|'.join(WEEKDAYS)}|mon|tues?|weds?|thu(?:rs?)?|fri|sat|sun)"
+WEEKDAY = rf"(?:{'|'.join(WEEKDAYS)}|mon|tues?|weds?|thu(?:rs?)?|fri|sat|sun)"
 _TO = r"(?: ?[-\u2013] ?| to | through | thru )"
-_DAYS = rf"(?:{_WEEKDAY}{_TO}{_WEEKDAY}|(?:{_WEEKDAY}|weekday|weekend)s?)"
+_DAYS = rf"(?:{WEEKDAY}{_TO}{WEEKDAY}|(?:{WEEKDAY}|weekday|weekend)s?)"
 _DAY_LIST = rf"(?P<days>{_DAYS}(?:{_AND}{_DAYS}){{0,6}})"
-_MONTH = rf"(?P<month>{'|'.join(MONTHS)}|(?:{'|'.join(name[:3] for name in MONTHS)}|sept)\.?)"
+MONTH = rf"(?P<month>{'|'.join(MONTHS)}|(?:{'|'.join(name[:3] for name in MONTHS)}|sept)\.?)"
 _ORDINAL = "(?:st|nd|rd|th)"
 _YEAR = r"(?:,? (?P<year>20\d\d))?"
 _ISO_DATE = r"(?P<year>\d{4})-(?P<month>\d\d)-(?P<day>\d\d)"
-_PART = "morning|afternoon|evening|night"
-_WITH_PART = rf"(?: (?P<day_part>{_PART}))?"
+PART = "morning|afternoon|evening|night"
+_WITH_PART = rf"(?: (?P<day_part>{PART}))?"
 _ON = "(?:on |at )?"
 _EVERY = "(?:every|each)"
 _CRON_FIELD = r"[\w*,/#-]{1,200}(?<!,)"
@@ -155,7 +173,7 @@ def _read_clocks(match: re.Match[str]) -> _Fields:
 
 
 def _read_zone(match: re.Match[str]) -> _Fields | None:
-    zone = _list_zones().get(match["zone"])
+    zone = list_zones().get(match["zone"])
     return {"zone": zone} if zone else None
 
 
@@ -179,7 +197,7 @@ _CLAUSES: Final[Sequence[tuple[str, Callable[[re.Match[str]], _Fields | None]]]]
     ),
     (rf"(?:of )?{_EVERY} (?P<unit>day|week|month|year)", lambda match: {"period": match["unit"]}),
     (rf"(?P<word>{'|'.join(_ADVERBS)})", lambda match: {"period": _ADVERBS[match["word"]]}),
-    (rf"{_EVERY} (?P<day_part>{_PART})", lambda _: {"period": "day"}),
+    (rf"{_EVERY} (?P<day_part>{PART})", lambda _: {"period": "day"}),
     (rf"(?P<on>on |at |this )?(?P<every>{_EVERY} )?{_DAY_LIST}{_WITH_PART}", _read_weekdays),
     (
         rf"{_ON}(?:the )?(?P<word>{'|'.join(_RELATIVE_DAYS)}){_WITH_PART}",
@@ -190,11 +208,11 @@ _CLAUSES: Final[Sequence[tuple[str, Callable[[re.Match[str]], _Fields | None]]]]
         lambda _: {"days_ahead": 0},
     ),
     (r"(?:in the|at(?= night)) (?P<day_part>morning|afternoon|evening|night)", lambda _: {}),
-    (rf"{_ON}{_ISO_DATE}(?:t(?P<clock>{_CLOCK})(?P<utc>z)?)?", _read_date),
-    (rf"{_ON}{_MONTH} (?:the )?(?P<day>\d\d?){_ORDINAL}?(?! {_MERIDIEM}){_YEAR}", _read_date),
-    (rf"{_ON}(?:the )?(?P<day>\d\d?){_ORDINAL}? (?:of )?{_MONTH}{_YEAR}", _read_date),
+    (rf"{_ON}{_ISO_DATE}(?:t(?P<clock>{CLOCK})(?P<utc>z)?)?", _read_date),
+    (rf"{_ON}{MONTH} (?:the )?(?P<day>\d\d?){_ORDINAL}?(?! {_MERIDIEM}){_YEAR}", _read_date),
+    (rf"{_ON}(?:the )?(?P<day>\d\d?){_ORDINAL}? (?:of )?{MONTH}{_YEAR}", _read_date),
     (rf"(?:on (?:the )?|^the )(?P<day>\d\d?){_ORDINAL}", _read_date),
-    (rf"(?:at |@ ?)?(?P<clocks>{_CLOCK}(?:{_AND}(?:at )?{_CLOCK}){{0,11}})", _read_clocks),
+    (rf"(?:at |@ ?)?(?P<clocks>{CLOCK}(?:{_AND}(?:at )?{CLOCK}){{0,11}})", _read_clocks),
     (rf"at (?P<clocks>{_ANY_CLOCK})", _read_clocks),
     (r"(?:in )?\(?(?P<zone>utc|[\w+-]{1,30}(?:/[\w+-]{1,30}){1,2})\)?", _read_zone),
 )
@@ -287,13 +305,13 @@ _FILLERS: Final = frozenset(
     for just last minus more no not of only other over per rest same several skip start stop that
     the then these this to up when whole with without""".split()  # noqa: SIM905
 )
-_ORDINAL_WORD: Final = re.compile(
+ORDINAL_WORD: Final = re.compile(
     r"third|(?:four|fif|six|seven|eigh|nin|ten|eleven|twelf|\w+teen|\w+tie)th"
 )
 _LONG_NAMES: Final = (*WEEKDAYS, *MONTHS, "tomorrow", "tonight", "weekday", "weekend", "minutes")
 _TIME_WORD: Final = re.compile(
-    rf"\d.*|{_UNIT}|{_MONTH}|p|[ap]m|o'?clock|tmrw?|{'|'.join([*_COUNTS, *_ADVERBS])}|half|quarter"
-    rf"|(?:{_WEEKDAY}|{_PART}|(?:week|work|holi|mid|to|yester)day|(?:week|mid|to|over|fort)night"
+    rf"\d.*|{UNIT}|{MONTH}|p|[ap]m|o'?clock|tmrw?|{'|'.join([*_COUNTS, *_ADVERBS])}|half|quarter"
+    rf"|(?:{WEEKDAY}|{PART}|(?:week|work|holi|mid|to|yester)day|(?:week|mid|to|over|fort)night"
     r"|weekend|tomorrow|noon|month|mo|year|yr|ms)s?|business|working|now|local|(?:time)?zone|tz"
     r"|x\d+|mwf|tth|christmas|easter|thanksgiving|eo[dwm]|dawn|dusk|sunrise|sunset"
     r"|(?:hour|night|fortnight|quarter|bi-?week|bi-?month)ly"
@@ -321,7 +339,7 @@ def _check_rest(phrase: Phrase, words: Sequence[str]) -> None:
     if lowered[:2] in (["may", "i"], ["may", "we"]):
         return
     significant = (
-        one for one in lowered if one not in _FILLERS and not _ORDINAL_WORD.fullmatch(one)
+        one for one in lowered if one not in _FILLERS and not ORDINAL_WORD.fullmatch(one)
     )
     word = next(significant, "")
     if lowered[:2] in (["new", "year"], ["new", "year's"]):
@@ -345,7 +363,7 @@ def _names_zone(tokens: Sequence[str], *, has_clock: bool) -> bool:
     if not has_clock:
         return False
     words = [token.lower() for token in tokens[:4]]
-    if any("_".join(words[:count]) in _list_cities() for count in (1, 2, 3)):
+    if any("_".join(words[:count]) in list_cities() for count in (1, 2, 3)):
         return True
     if re.fullmatch(r"[A-Z]{2,4}T", tokens[0]) or words[1:2] == ["coast"]:
         return True
@@ -357,12 +375,12 @@ def _names_zone(tokens: Sequence[str], *, has_clock: bool) -> bool:
 
 
 @functools.cache
-def _list_zones() -> dict[str, str]:
+def list_zones() -> dict[str, str]:
     """Names without an area, such as `Japan`, could be the first word of a text."""
     return {name.lower(): name for name in available_timezones() if "/" in name} | {"utc": "UTC"}
 
 
 @functools.cache
-def _list_cities() -> frozenset[str]:
+def list_cities() -> frozenset[str]:
     words = {"wake", "center", "general", "continental", "south", "north", "east", "west"}
-    return frozenset(name.rpartition("/")[2] for name in _list_zones()) - words
+    return frozenset(name.rpartition("/")[2] for name in list_zones()) - words

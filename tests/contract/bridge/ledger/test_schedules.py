@@ -367,3 +367,23 @@ async def test_a_schedule_is_out_of_reach_of_other_rooms_agents_and_unprompted_r
     await bridge.pool.execute("UPDATE bridge_schedules SET source = 'config'")
     assert "can only be paused" in await command(bridge, f"!unschedule {name}")
     assert [row["schedule_id"] for row in await admin.list_schedules(bridge.pool)] == [name]
+
+
+async def test_a_confirmation_begins_with_what_may_be_misread(bridge):
+    typed = await command(bridge, "!schedule quiet daily at 5:30 deploy to staging on Friday \n")
+    assert "`!schedule quiet at 5:30 on Friday: TEXT`" in typed
+    wanted = {"when": "daily at 5:30", "prompt": "deploy to staging on Friday"}
+    data = json.dumps({SCHEDULE_KEY: [wanted]}).encode()
+
+    async def reply(_):
+        return ports.Reply("Sure.", "c", (ports.Artifact("a", "", data=data, structured=True),))
+
+    bridge.world.agent.send = reply
+    await bridge.receive(mention("a"))
+    await bridge.quiet()
+    [proposed] = await notices(bridge)
+    for text in (typed, proposed):
+        assert text.startswith('"on Friday" was not read as the time.')
+        assert "05:30 in the morning" in text
+        assert "at 05:30 every day" in text
+        assert text.endswith("\ndeploy to staging on Friday\n```")

@@ -169,3 +169,9 @@ async def test_a_quick_result_still_notifies(chat):
     await run_due(chat, command)
     result = chat.server.events[-1]["content"]
     assert (result["msgtype"], result["m.mentions"]) == ("m.text", {"user_ids": [ALICE]})
+
+
+async def test_an_ambiguous_hour_is_confirmed_in_words(chat):
+    await schedule_retry(chat)
+    await chat.write("!retry at 5:30")
+    assert "05:30 in the morning" in (await chat.wait_for_post("instead"))["content"]["body"]
