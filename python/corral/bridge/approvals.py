@@ -34,6 +34,7 @@ GAP_MIN_S: Final = 2.0  # a second "yes" for one question must not approve the n
 GAP_MAX_S: Final = 600.0
 CHOICES_MAX: Final = 256
 CHOICE_MAX_CHARS: Final = 600
+QUESTION_MAX_CHARS: Final = 256_000  # searched for options; ten times what a room is shown
 
 _FENCED: Final = re.compile(r"^ {0,3}(`{3,}|~{3,}).*?(?:^ {0,3}\1|\Z)", re.MULTILINE | re.DOTALL)
 _LIST_ITEM: Final = re.compile(r"^ {0,3}(?:(\d{1,4})[.)]|[-*+]) +(.+)", re.MULTILINE)
@@ -201,7 +202,8 @@ def digest_choices(question: str) -> list[str]:
     """
     names = []
     approves: dict[str, bool] = {}
-    for number, label in _LIST_ITEM.findall(_FENCED.sub("", question))[-CHOICES_MAX:]:
+    prose = _FENCED.sub("", question[:QUESTION_MAX_CHARS])
+    for number, label in _LIST_ITEM.findall(prose)[-CHOICES_MAX:]:
         names += [label, label.partition(":")[0]]
         is_yes = number == "1" or not _APPROVING_WORDS.isdisjoint(split_words(label)[:1])
         approves |= {number: is_yes, label: is_yes}

@@ -25,6 +25,7 @@ from corral.core.clock import Clock
 from corral.core.ids import new_uuid
 from corral.core.wire import a2a
 
+ON_LOOP_MAX_BYTES: Final = 64 * 1024  # a larger response is parsed in a thread
 CARD_FRESH_S: Final = 300.0
 CARD_MAX_BYTES: Final = 1024 * 1024
 
@@ -219,6 +220,8 @@ class RpcClient:
             if isinstance(response, NoResponse):
                 return Fault(Kind.AMBIGUOUS if response.left else Kind.NEVER_LEFT, response.code)
             if not self._credentials[target.agent].discard_token(response.status) or renewed:
+                if len(response.body) > ON_LOOP_MAX_BYTES:
+                    return await asyncio.to_thread(_parse_response, response, request_id, read)
                 return _parse_response(response, request_id, read)
             renewed = True
 

@@ -49,8 +49,12 @@ def compose_reply(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[
     sections: list[tuple[str, str]] = []
     files: dict[object, Artifact] = {}
     space = INLINE_TEXT_MAX_BYTES
+    data_chars = 0
     for part in artifacts:
-        inline = _inline_text(part)
+        inline = part.text
+        if part.structured and data_chars <= INLINE_TEXT_MAX_BYTES:  # indenting JSON is slow
+            inline = _inline_text(part)
+            data_chars += len(inline or "")
         if inline is not None and (size := len(storable(inline).encode())) <= space:
             space -= size
             if inline.strip():
@@ -112,7 +116,11 @@ def _inline_text(artifact: Artifact) -> str | None:
         return artifact.text
     try:
         value = json.loads(data)
-        pretty = json.dumps(value, ensure_ascii=False, indent=2)
+        pretty = ""
+        for piece in json.JSONEncoder(ensure_ascii=False, indent=2).iterencode(value):
+            pretty += piece
+            if len(pretty) > INLINE_TEXT_MAX_BYTES:  # it becomes a file
+                break
     except (ValueError, RecursionError):
         return None
     # No line of JSON starts with a backtick, so the data cannot close the fence.

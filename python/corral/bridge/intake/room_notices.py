@@ -21,6 +21,7 @@ from corral.bridge.limits import Policy
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import (
     AuthFailed,
     Content,
@@ -124,7 +125,9 @@ class RoomNotices:
     async def _post(self, row: Any, text: str) -> Sent | Problem:
         room_id, root = row["room_id"], row["thread_root"]
         place = Place(room_id, row["reply_to"] or "", root)
-        content = messages.room_notice(text, place, our_id=row["notice_id"])
+        content = await run_renderer(
+            text, lambda: messages.room_notice(text, place, our_id=row["notice_id"])
+        )
         if row["notify"]:
             is_alert = row["kind"] == NoticeKind.ALERT
             content = messages.add_notification(content, row["sender"], plain=is_alert)

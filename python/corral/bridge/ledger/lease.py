@@ -127,7 +127,8 @@ class LeasedJob:
     ) -> None:
         """After the answer, the task has at least `next_turn_s` left."""
         context_id = view.context_id or self.job.context_id
-        timeout, choices = timedelta(seconds=timeout_s), approvals.digest_choices(question)
+        timeout = timedelta(seconds=timeout_s)
+        choices = await asyncio.to_thread(approvals.digest_choices, question)
         await self.commit(
             ("resumed", view.status_id or None, view.status_time or None, files),
             ("ask", view.task_id, context_id, question, timeout, view.asks_approval, choices),

@@ -10,9 +10,12 @@ import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from corral.bridge.matrix import markdown_literals as literals
+from corral.bridge.matrix.render_budget import RenderBudget, TooComplexError
 
 if TYPE_CHECKING:
     from markdown_it import MarkdownIt
+    from markdown_it.rules_block import StateBlock
+    from markdown_it.rules_inline import StateInline
     from markdown_it.token import Token
 
 FENCE_LINE_MAX: Final = 100  # characters; a longer opening line is not repeated in the next part
@@ -22,6 +25,7 @@ _MARKUP: Final = re.compile(r"[*_`~\[<>#|$\\]|^ {0,3}(?:[-+=\t]|\d{1,9}[.)])|^ {
 _CODE_SPAN: Final = re.compile(r"(?<!`)(`++)[^`]++\1")
 _TABLE_NEWLINE: Final = re.compile(r"(</?t(?:head|body|r|h|d)>|<table>)\n")
 _PIPE: Final = re.compile(r"(?<!\\)\|")
+_DELIMITERS: Final = re.compile(r"\*+|_+|~+")
 _SCHEMES: Final = ("https:", "http:", "ftp:", "mailto:", "magnet:")
 _PLAIN: Final = frozenset({"paragraph_open", "paragraph_close", "inline", "text", "softbreak"})
 _ATTRIBUTES: Final = frozenset({"href", "start"})
@@ -36,8 +40,14 @@ class Fence(NamedTuple):
 
 
 @functools.cache
-def _parser() -> "MarkdownIt":
+def _parser(*, inline: bool) -> "MarkdownIt":
     from markdown_it import MarkdownIt
+    from markdown_it.parser_inline import ParserInline
+
+    class InlineParser(ParserInline):
+        def skipToken(self, state: "StateInline") -> None:  # noqa: N802
+            _charge_inline(state, True)  # a cached look-ahead runs no rule
+            super().skipToken(state)
 
     class Parser(MarkdownIt):
         def validateLink(self, url: str) -> bool:  # noqa: N802
@@ -46,21 +56,58 @@ def _parser() -> "MarkdownIt":
     options = {"html": False, "breaks": True, "xhtmlOut": False, "maxNesting": _NESTING_MAX}
     # Link definitions stay text: a list of sources that nothing refers to would vanish. An
     # underlined heading is more often a column of figures above its sum.
-    parser = Parser("commonmark", options).enable(["table", "strikethrough"])
+    parser = Parser()
+    parser.inline = InlineParser()
+    parser.configure("commonmark", options).enable(["table", "strikethrough"])
     parser.disable(["reference", "lheading"])
     parser.block.ruler.before("list", "maths", literals.parse_block_maths, {"alt": ["paragraph"]})
     parser.inline.ruler.before("escape", "maths", literals.parse_inline_maths)
     parser.inline.ruler.before("escape", "backslash", literals.keep_backslash)
+    every_line = ["paragraph", "blockquote", "list"]
+    parser.block.ruler.before("table", "budget", _charge_block, {"alt": every_line})
+    parser.inline.ruler.before("text", "budget", _charge_inline)
+    if not inline:
+        parser.disable(["inline", "text_join"])
+    parser.parse("text", {"budget": RenderBudget("")})  # the first parse is not thread-safe
     return parser
+
+
+def _charge_block(state: "StateBlock", _start: int, _end: int, _silent: bool) -> bool:
+    """Tokens count too: a table's row gets a cell for each column, however short it is."""
+    state.env["budget"].spend(1 + len(state.tokens) - state.env.get("charged", 0))
+    state.env["charged"] = len(state.tokens)
+    return False
+
+
+def _charge_inline(state: "StateInline", silent: bool) -> bool:
+    """A step takes one mark, or a whole run of delimiters with a token for each."""
+    run = None if silent else _DELIMITERS.match(state.src, state.pos)
+    state.env["budget"].spend(len(run[0]) if run else 1)
+    return False
+
+
+def _tokenize(text: str, budget: RenderBudget, *, inline: bool = True) -> list["Token"]:
+    budget.spend(text.count("\n"))
+    return _parser(inline=inline).parse(text, {"budget": budget})
 
 
 def to_html(text: str) -> str | None:
     """Return the HTML, or None if the text is better shown as it is."""
+    try:
+        return render_html(text, RenderBudget(text))
+    except TooComplexError:
+        return None
+
+
+def render_html(text: str, budget: RenderBudget) -> str | None:
+    """Like `to_html`, but raises `TooComplexError`."""
     if not _MARKUP.search(text):
         return None
-    parser = _parser()
-    blocks = _parse(text)
+    parser = _parser(inline=True)
+    blocks = _parse(text, budget)
     for block in blocks:
+        if any(token.level > _NESTING_MAX for token in block.children or ()):
+            raise TooComplexError
         literals.keep_operators(block.children or [])
     tokens = [token for block in blocks for token in (block, *(block.children or ()))]
     too_deep = any(block.level >= _NESTING_MAX - 1 for block in blocks)  # the parser drops text
@@ -74,9 +121,10 @@ def to_html(text: str) -> str | None:
     return rendered.replace("</thead></table>", "</thead><tbody></tbody></table>")
 
 
-def _parse(text: str) -> list["Token"]:
+def _parse(text: str, budget: RenderBudget) -> list["Token"]:
     """Parse, after escaping what the parser would drop: surplus cells and meaningful markers."""
-    blocks, lines = _parser().parse(text), re.split(r"\r\n?|\n", text)
+    blocks = _tokenize(text, budget)
+    lines = re.split(r"\r\n?|\n", text)
     escaped, columns = literals.escape_markers(blocks, lines), 0
     for block, following in itertools.pairwise(blocks):
         row = block.map[0] if block.map else 0
@@ -86,7 +134,7 @@ def _parse(text: str) -> list["Token"]:
             escaped[row] = _escape_pipes(lines[row], columns)
         elif (block.type, following.type) == ("list_item_open", "list_item_close"):
             escaped[row] = re.sub(r"(?<!\S)([-+*])\s*$", r"\\\1", lines[row])
-    return blocks if escaped == lines else _parser().parse("\n".join(escaped))
+    return blocks if escaped == lines else _tokenize("\n".join(escaped), budget)
 
 
 def _escape_pipes(row: str, columns: int) -> str:
@@ -120,12 +168,13 @@ def _restrict_markup(token: "Token") -> None:
     token.attrs = {name: value for name, value in token.attrs.items() if name in _ATTRIBUTES}
 
 
-def open_fence(text: str) -> Fence | None:
+def open_fence(text: str, budget: RenderBudget | None = None) -> Fence | None:
     """Return the code fence that `text` ends in, if any. Lines must end in LF."""
     if "```" not in text and "~~~" not in text:
         return None
     lines = text.split("\n")
-    fences = [token for token in _parser().parse(f"{text}\n") if token.type == "fence"]
+    blocks = _tokenize(f"{text}\n", budget or RenderBudget(text), inline=False)
+    fences = [token for token in blocks if token.type == "fence"]
     if not fences or (span := fences[-1].map) is None:
         return None
     last, opening = fences[-1], lines[span[0]]
@@ -140,12 +189,12 @@ def open_fence(text: str) -> Fence | None:
     return Fence(offset, indent + last.markup, (margin + opening[start:])[:FENCE_LINE_MAX])
 
 
-def open_table(text: str, next_line: str) -> str:
+def open_table(text: str, next_line: str, budget: RenderBudget | None = None) -> str:
     """Return the two header lines of the table that `next_line` continues, or "" if it does not."""
     if "|" not in next_line:
         return ""
     lines = [*text.split("\n"), next_line]
-    for token in _parser().parse("\n".join(lines)):
+    for token in _tokenize("\n".join(lines), budget or RenderBudget(text), inline=False):
         if (
             token.type == "table_open"
             and token.map

@@ -32,7 +32,7 @@ _PATH: Final = re.compile(r"\\[^\W_]|[:.]\\")
 _MARKER: Final = re.compile(r"(\d+(?=[.)])|(?=[-+*]))(.)")
 _FIGURE: Final = re.compile(r"\s*+[$€£]?\d[\d.,\s]*+")
 _CRONTAB: Final = re.compile(r"\s*+\*(?:\s++[\d*/,-]++){4}\s")
-_PRICES: Final = re.compile(r"\d[^\\^_=+*/<>]*\s[^\W\d]{2}[^\\^_=+*/<>]*")  # $5 or about 6$
+_PRICES: Final = re.compile(r"\d(?=.*\s[^\W\d]{2})[^\\^_=+*/<>]*+")  # $5 or about 6$
 _ENDS_OPERAND: Final = re.compile(rf"(?:{_WORD}|[)\]\\])\Z")
 _STARTS_OPERAND: Final = re.compile(rf"\.?{_WORD}")
 
@@ -62,6 +62,7 @@ def parse_block_maths(state: "StateBlock", start: int, end: int, silent: bool) -
     while closing not in lines[-1]:
         if start + len(lines) >= min(end, start + MATHS_MAX_LINES):
             return False
+        state.env["budget"].spend(1)
         lines.append(read(start + len(lines)))
     formula, _, rest = "\n".join(lines).partition(closing)
     if rest or not formula.strip() or "```" in formula or re.fullmatch(r"[\d, ]+", formula):

@@ -7,11 +7,12 @@ the asker is `m.text`, because default push rules mute notices. Long text is spl
 import json
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from corral.bridge.domain import RETRYABLE, Reason, storable
 from corral.bridge.matrix import markdown
 from corral.bridge.matrix.fields import as_dict
+from corral.bridge.matrix.render_budget import RenderBudget, TooComplexError
 from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import Artifact, Content, Place
 
@@ -173,6 +174,13 @@ NOTICES: Final[Mapping[Reason, str]] = {
 }
 
 
+class _Part(NamedTuple):
+    """The text of one event."""
+
+    text: str
+    html: str | None = None
+
+
 def locate_job(
     room_id: str, event_id: str, thread_root: str | None, origin: str, origin_name: str | None
 ) -> Place:
@@ -195,12 +203,12 @@ def part_id(our_id: str, number: int) -> str:
 
 
 class RoomContents:
-    """Implements `corral.bridge.ports.Contents`."""
+    """Implements `corral.bridge.ports.Contents`. Format a text through `run_renderer`."""
 
     def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:
         first, *rest = _shown_parts(text, failed=failed, header=place.header)
         return [
-            _notify(_m_notice(first, our_id) | _html(first) | _reply_to(place), place),
+            _notify(_m_notice(first.text, our_id) | _html_fields(first) | _reply_to(place), place),
             *self._further_parts(place, rest, our_id),
         ]
 
@@ -217,15 +225,19 @@ class RoomContents:
         return _notify(_m_notice(_text_of(reason, place), our_id) | _reply_to(place), place)
 
     def edit_notice(self, place: Place, primary: str, reason: str, *, our_id: str) -> Content:
-        return _notify(_edit_content(_text_of(reason, place), primary, our_id), place)
+        text = _text_of(reason, place)
+        return _notify(_edit_content(_Part(text, markdown.to_html(text)), primary, our_id), place)
 
     def placeholder(self, place: Place, *, our_id: str) -> Content:
         return _m_notice(f"{place.header} {PLACEHOLDER}".lstrip(), our_id) | _reply_to(place)
 
     def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
-        shown, mark = _only_part(text, room_for=HOW_TO_ANSWER), {}
+        mark = {}
         if kind == "question":
-            shown, mark = _format_question(text, place), {QUESTION: True}
+            shown = _format_question(text, place)
+            mark[QUESTION] = True
+        else:
+            shown = _only_part(text, room_for=HOW_TO_ANSWER)
         relation = {
             "rel_type": "m.thread",
             "event_id": place.thread_root or place.reply_to,
@@ -255,9 +267,9 @@ class RoomContents:
         return _m_notice(name, our_id) | _reply_to(place) | file | {"info": info}
 
     @staticmethod
-    def _further_parts(place: Place, parts: Sequence[str], our_id: str) -> list[Content]:
+    def _further_parts(place: Place, parts: Sequence[_Part], our_id: str) -> list[Content]:
         return [
-            _m_notice(part, part_id(our_id, number)) | _html(part) | _reply_to(place)
+            _m_notice(part.text, part_id(our_id, number)) | _html_fields(part) | _reply_to(place)
             for number, part in enumerate(parts, start=1)
         ]
 
@@ -339,8 +351,9 @@ def _reply_to(place: Place) -> dict[str, Any]:
     return {"m.relates_to": relation}
 
 
-def _edit_content(body: str, primary: str, our_id: str) -> dict[str, Any]:
-    html = _html(body)
+def _edit_content(part: _Part, primary: str, our_id: str) -> dict[str, Any]:
+    body = part.text
+    html = _html_fields(part)
     new = {"msgtype": "m.notice", "body": body, "m.mentions": {}, AUTOMATED: True} | html
     # Clients that do not apply edits show the outer body.
     fallback = _m_notice(f"* {body}", our_id) | html
@@ -351,7 +364,11 @@ def _edit_content(body: str, primary: str, our_id: str) -> dict[str, Any]:
 
 
 def _html(text: str) -> dict[str, str]:
-    html = markdown.to_html(text)
+    return _html_fields(_Part(text, markdown.to_html(text)))
+
+
+def _html_fields(part: _Part) -> dict[str, str]:
+    text, html = part
     if html is None or _json_size(text) + _json_size(html) > TEXTS_MAX_BYTES:
         return {}
     return {"format": "org.matrix.custom.html", "formatted_body": html}
@@ -387,48 +404,85 @@ def _text_of(reason: str, place: Place) -> str:
 # ---- cutting --------------------------------------------------------------------------------
 
 
-def _shown_parts(text: str, *, failed: bool, header: str = "") -> list[str]:
+def _shown_parts(text: str, *, failed: bool, header: str = "") -> list[_Part]:
     clean = storable(text).strip()
     if failed:
         clean = f"{FAILED}\n\n{clean}" if clean else FAILED
-    parts: list[str] = []
-    rest = f"{header}\n\n{clean or NOTICES[Reason.ANSWERED]}".lstrip()
-    while rest and len(parts) < PARTS_MAX:
-        part, rest = _next_part(rest, PART_MAX_BYTES)
-        parts += [part] if part else []
-    return [*parts[:-1], SHORTENED] if rest else parts
+    whole = f"{header}\n\n{clean or NOTICES[Reason.ANSWERED]}".lstrip()
+    parts, rest = _cut_parts(whole, PART_MAX_BYTES, PARTS_MAX)
+    return [*parts[:-1], _Part(SHORTENED)] if rest else parts
 
 
 def _only_part(text: str, room_for: str = "") -> str:
     room = len(room_for) + len(SHORTENED) + 8
-    first, rest = _next_part(storable(text).strip(), PART_MAX_BYTES - room)
+    parts, rest = _cut_parts(storable(text).strip(), PART_MAX_BYTES - room, 1)
+    first = parts[0].text if parts else ""
     return f"{first}\n\n{SHORTENED}" if rest else first
 
 
-def _next_part(text: str, limit: int) -> tuple[str, str]:
+def _cut_parts(text: str, limit: int, parts_max: int) -> tuple[list[_Part], str]:
+    """Return the parts and the remaining text. All are plain if formatting costs too much work,
+    or needs so much room that text would be lost.
+    """
+    try:
+        parts, rest = _cut_formatted(text, limit, parts_max)
+    except TooComplexError:
+        return _cut_plain(text, limit, parts_max)
+    if rest:
+        plain, plain_rest = _cut_plain(text, limit, parts_max)
+        if not plain_rest:
+            return plain, ""
+    return parts, rest
+
+
+def _cut_plain(text: str, limit: int, parts_max: int) -> tuple[list[_Part], str]:
+    parts: list[_Part] = []
+    while text and len(parts) < parts_max:
+        if _fits(text, limit):
+            return [*parts, _Part(text)], ""
+        end = _cut_at(text, limit)
+        if head := text[:end].rstrip():
+            parts.append(_Part(head))
+        text = text[end:].lstrip("\n")
+    return parts, text
+
+
+def _cut_formatted(text: str, limit: int, parts_max: int) -> tuple[list[_Part], str]:
+    budget = RenderBudget(text)
+    parts: list[_Part] = []
+    while text and len(parts) < parts_max:
+        part, text = _next_part(text, limit, budget)
+        if part.text:
+            parts.append(part)
+    return parts, text
+
+
+def _next_part(text: str, limit: int, budget: RenderBudget) -> tuple[_Part, str]:
     """Return a part that fits an event together with its HTML, and the remaining text."""
     while True:
-        part, rest = _cut_markdown(text, limit)
-        if limit <= _PART_MIN_BYTES or _json_size(part) <= _PART_MIN_BYTES:
-            return part, rest
-        if _json_size(part) + _json_size(markdown.to_html(part) or "") <= TEXTS_MAX_BYTES:
-            return part, rest
+        head, rest = _cut_markdown(text, limit, budget)
+        html = markdown.render_html(head, budget)
+        size = _json_size(head)
+        if min(limit, size) <= _PART_MIN_BYTES or size + _json_size(html or "") <= TEXTS_MAX_BYTES:
+            return _Part(head, html), rest
         limit = limit * 2 // 3
+        while _fits(text, limit):  # it would be the same part again
+            limit = limit * 2 // 3
 
 
-def _cut_markdown(text: str, limit: int) -> tuple[str, str]:
+def _cut_markdown(text: str, limit: int, budget: RenderBudget) -> tuple[str, str]:
     """Cut before a code block, or close and reopen its fence. A table repeats its header."""
-    if len(text) <= limit and _json_size(text) <= limit:
+    if _fits(text, limit):
         return text, ""
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     fenced = "```" in text[:limit] or "~~~" in text[:limit]
     end = _cut_at(text, limit - _FENCE_RESERVE_BYTES * fenced)
     head = text[:end].removesuffix("\n")
-    fence = markdown.open_fence(head)
+    fence = markdown.open_fence(head, budget)
     if fence and fence.offset <= end // 2:
         return f"{head}\n{fence.closing}", f"{fence.reopening}\n{text[end:]}"
     if not fence and text[end - 1] == "\n":
-        header = markdown.open_table(head, text[end:].partition("\n")[0])
+        header = markdown.open_table(head, text[end:].partition("\n")[0], budget)
         if 0 < len(header) < end // 2:
             return head, header + text[end:]
     end = fence.offset if fence else end
@@ -447,15 +501,12 @@ def _cut_at(text: str, limit: int) -> int:
 
 def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
     """Split into parts of at most `part_max_bytes` as JSON, preferably after a line or word."""
-    parts = []
-    rest = text
-    while _json_size(rest) > part_max_bytes:
-        end = _cut_at(rest, part_max_bytes)
-        parts.append(rest[:end].rstrip())
-        rest = rest[end:].lstrip("\n")
-    if rest or not parts:
-        parts.append(rest)
-    return [part for part in parts if part] or [""]
+    parts, _ = _cut_plain(text, part_max_bytes, len(text))
+    return [part.text for part in parts] or [""]
+
+
+def _fits(text: str, limit: int) -> bool:
+    return len(text) <= limit and _json_size(text) <= limit
 
 
 def _fitting_length(text: str, limit: int) -> int:

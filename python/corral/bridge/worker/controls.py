@@ -14,6 +14,7 @@ from corral.bridge.ledger.jobs import Control
 from corral.bridge.ledger.lease import continuation_end
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.messages import is_question
+from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.worker import blocking, preflight, send_event, submit
 from corral.bridge.worker.context import JobRun, Released, unpack_artifacts
 from corral.bridge.worker.placeholder import send_placeholder
@@ -218,8 +219,9 @@ async def _post_in_thread(run: JobRun, control: Control) -> None:
     if question:
         where = await _address_question(run, where)
     txn_id = control.message_id or ""
-    content = run.contents.threaded(
-        where, control.payload or "", kind=control.kind.value, our_id=txn_id
+    text = control.payload or ""
+    content = await run_renderer(
+        text, lambda: run.contents.threaded(where, text, kind=control.kind.value, our_id=txn_id)
     )
     try:
         if question and control.state is ControlState.PENDING:

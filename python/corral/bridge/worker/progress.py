@@ -17,6 +17,7 @@ from corral.bridge.ids import Stage
 from corral.bridge.matrix import resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
+from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Problem, Sent, TaskView
 from corral.bridge.worker import controls, send_event
 from corral.bridge.worker.context import JobRun
@@ -110,10 +111,10 @@ async def _post_message(run: JobRun, text: str) -> bool:
     """Return whether the room is known to show `text`: a reused id may keep its first text."""
     is_first = run.job.progress_event_id is None
     txn_id, where = send_event.event_txn_id(run, Stage.PROGRESS), send_event.reply_place(run)
-    message = {
-        **run.contents.answer(where, text, failed=False, our_id=txn_id)[0],
-        PARTIAL_KEY: True,
-    }
+    first, *_ = await run_renderer(
+        text, lambda: run.contents.answer(where, text, failed=False, our_id=txn_id)
+    )
+    message = {**first, PARTIAL_KEY: True}
     await run.lease.record_progress_event("")
     event_id = await send_event.post_message(run, txn_id, message, required=False)
     crashpoint(crashpoints.PROGRESS_SENT)
@@ -165,5 +166,7 @@ async def confirm_partial_edit(run: JobRun) -> None:
 
 async def _post_partial_edit(run: JobRun, txn_id: str, text: str, *, required: bool) -> None:
     where, edited = send_event.reply_place(run), _find_edited(run)
-    edit = run.contents.edit(where, edited, text, failed=False, our_id=txn_id)[0]
+    edit, *_ = await run_renderer(
+        text, lambda: run.contents.edit(where, edited, text, failed=False, our_id=txn_id)
+    )
     await send_event.post_message(run, txn_id, {**edit, PARTIAL_KEY: True}, required=required)

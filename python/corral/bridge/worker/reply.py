@@ -9,6 +9,7 @@ from corral.bridge.domain import RETRYABLE, Reason, State
 from corral.bridge.ids import Stage
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.messages import CONTINUED, HOW_TO_RETRY, MUTED_SIGN, NOTICES, PURPOSE
+from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Content, Reader
 from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
@@ -80,7 +81,8 @@ async def _post_result(run: JobRun) -> None:
     reader = await check_asker(run, wait=is_success)
     artifacts = unpack_artifacts(run.job.artifacts)
     # A device that cannot read the placeholder hides its edits too.
-    first, *rest = _render_result(run, edit=reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE})
+    edit = reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE}
+    first, *rest = await run_renderer(run.job.result or "", lambda: _render_result(run, edit=edit))
     await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts)))
     done, total = len(run.job.part_event_ids), len(rest) + len(artifacts)
     refusal = None

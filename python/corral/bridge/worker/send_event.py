@@ -13,6 +13,7 @@ from corral.bridge.ledger import audit
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict
+from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, JobRun
 from corral.bridge.worker.preflight import FRESH_JOB_S, may_speak
 from corral.core import logs
@@ -260,7 +261,10 @@ async def prepare_artifact(
     if data is None and artifact.text is not None and not run.contents.fits(artifact):
         data = artifact.text.encode("utf-8", "replace")
     if data is None:
-        return run.contents.artifact(where, artifact, None, our_id=txn_id)
+        shown = artifact.text or artifact.url or ""
+        return await run_renderer(
+            shown, lambda: run.contents.artifact(where, artifact, None, our_id=txn_id)
+        )
 
     upload = job.ghost, data, artifact.media_type, artifact.name, job.room_id
 

@@ -17,7 +17,9 @@ SILENT: Final = "The agent has reported nothing since"
 
 def format_step(status: str) -> str:
     """Return a status as one line of Markdown, in which the agent's words stay literal."""
-    line = without_control(" ".join(storable(status).strip("`").replace("`", "'").split()))
+    words = status.strip("`").split(maxsplit=STEP_MAX_CHARS)
+    start = " ".join(words)[: STEP_MAX_CHARS + 1]
+    line = without_control(storable(start).replace("`", "'"))
     if len(line) > STEP_MAX_CHARS:
         line = f"{line[:STEP_MAX_CHARS]}…"
     return f"Latest step: `{line}`." if line else ""
