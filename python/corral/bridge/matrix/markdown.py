@@ -26,6 +26,8 @@ _CODE_SPAN: Final = re.compile(r"(?<!`)(`++)[^`]++\1")
 _TABLE_NEWLINE: Final = re.compile(r"(</?t(?:head|body|r|h|d)>|<table>)\n")
 _PIPE: Final = re.compile(r"(?<!\\)\|")
 _DELIMITERS: Final = re.compile(r"\*+|_+|~+")
+_LINK_TARGET: Final = re.compile(r"\]\([^ \n]*")
+_SCANNED_CHARS_PER_STEP: Final = 16
 _SCHEMES: Final = ("https:", "http:", "ftp:", "mailto:", "magnet:")
 _PLAIN: Final = frozenset({"paragraph_open", "paragraph_close", "inline", "text", "softbreak"})
 _ATTRIBUTES: Final = frozenset({"href", "start"})
@@ -83,6 +85,8 @@ def _charge_inline(state: "StateInline", silent: bool) -> bool:
     """A step takes one mark, or a whole run of delimiters with a token for each."""
     run = None if silent else _DELIMITERS.match(state.src, state.pos)
     state.env["budget"].spend(len(run[0]) if run else 1)
+    if target := _LINK_TARGET.match(state.src, state.pos):  # it was scanned, and made no link
+        state.env["budget"].spend(len(target[0]) // _SCANNED_CHARS_PER_STEP)
     return False
 
 
