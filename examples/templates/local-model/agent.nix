@@ -29,8 +29,9 @@ in
           "corral-chat"
           "--url=http://127.0.0.1:${toString port}/v1"
           "--model=${model}"
-          "--system=${systemPrompt}"
         ];
+        # All users can read the Nix store. Set a private prompt in `environmentFiles` instead.
+        environment.CHAT_SYSTEM_PROMPT = systemPrompt;
       };
       path = [ config.services.cowboy.package ];
       sources.a2a.on_interrupt = "resume"; # it has no side effects

@@ -16,6 +16,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from corral.cowboy.attachments import LABEL_MAX_CHARS, Attachment
+from corral.cowboy.system_prompt import SYSTEM_VARIABLE
 
 MASK = b"[redacted]"
 WITHHELD = "it contains one of the agent's secrets"
@@ -55,6 +56,8 @@ class Secrets:
     def __init__(
         self, environment: Mapping[str, str], files: Iterable[Path] = (), settings: object = None
     ) -> None:
+        # A system prompt has what the model is meant to say, such as a link with a random id.
+        environment = {name: text for name, text in environment.items() if name != SYSTEM_VARIABLE}
         self._files = [*files]
         self._values: list[bytes] = []
         self._public = {*_find_public(json.dumps(settings, default=str))}

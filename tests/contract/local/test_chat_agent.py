@@ -7,12 +7,15 @@ import sys
 import threading
 import urllib.error
 import urllib.request
+import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
 
+from corral.cowboy.system_prompt import move_system_prompt
 from corral.local.agents import chat
 from corral.local.servers.wait import until
 from tests.contract.agents import Chat, house_with
@@ -125,6 +128,7 @@ def test_the_room_and_the_doctor_name_the_cause(reachable):
     errors = {
         "key": (401, {"error": {"message": "Incorrect API key provided: s3cret"}}),
         "long": (400, {"error": {"type": "exceed_context_size_error"}}),
+        "busy": (503, {}, {"Retry-After": "1500"}),
     }
 
     def respond(body):
@@ -145,6 +149,11 @@ def test_the_room_and_the_doctor_name_the_cause(reachable):
             assert shell.say("hi") == "Hello."
             assert requests == [["-terse", "hi"]]
             assert shell.say("!model").startswith("The model is")
+            with shell.start("say", "busy") as say:
+                notice = say.communicate()[0]
+            assert "unavailable; the server asks to wait 25 minutes, until " in notice
+            assert "!retry at " in notice
+            assert shell.say("hi") == "Hello."
             fail("long", chat.TOO_LONG)
             until(lambda: is_diagnosed(chat.TOO_LONG), 60, "the doctor to warn")
             shell.run("doctor")  # one sender's mistake is no fault
@@ -158,6 +167,39 @@ def test_the_room_and_the_doctor_name_the_cause(reachable):
             server.close()
             fail("hi", chat.UNREACHABLE)
             until(lambda: is_diagnosed(chat.UNREACHABLE), 60, "the doctor to name the server")
+
+
+@pytest.mark.parametrize("flags", [[], ["--sandbox", "--save"]])
+def test_the_system_prompt_is_in_no_command_line(reachable, flags):
+    shell = Shell(reachable)
+    link = f"https://example.org/{uuid.uuid4().hex}"  # a secret in any other variable
+    exposed = []
+
+    def respond(body):
+        for file in Path("/proc").glob("[0-9]*/cmdline"):
+            with suppress(OSError):
+                if link.encode() in file.read_bytes():
+                    exposed.append(file)
+        return completion(body["messages"][0]["content"])
+
+    with model_api(respond) as (url, _):
+        for options in ([*flags, "--model-url", url, "--model", "m", "--system", link], []):
+            with shell.up(*options):
+                assert shell.say("hi") == link
+    assert exposed == []
+    for file in [*shell.glob("*.json"), *shell.glob("*.toml")]:
+        assert link not in file.read_text() or not file.stat().st_mode & 0o077
+
+
+@pytest.mark.suite("quick")
+def test_only_this_installations_agent_gets_its_system_prompt_in_a_variable():
+    installed = str(Path(sys.executable).with_name("corral-chat"))
+    for option in (["--system", "a b"], ["--system=old", "--system=a b"]):
+        for own in ([installed], ["python3", chat.__file__], [sys.executable, "-m", chat.__name__]):
+            moved = move_system_prompt([*own, *option, "--model=m"], None)
+            assert moved == ((*own, "--model=m"), {chat.SYSTEM_VARIABLE: "a b"})
+        for other in (["llm"], ["/old/corral-chat"], ["python3", "/old/local/agents/chat.py"]):
+            assert move_system_prompt([*other, *option], None) == ((*other, *option), {})
 
 
 async def test_the_model_is_told_who_speaks_only_in_a_group():

@@ -1,8 +1,10 @@
 """Turns of the built-in chat agent, against the documented responses of several servers."""
 
 import argparse
+import base64
 import email.utils
 import json
+import random
 import time
 import urllib.error
 import uuid
@@ -10,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from corral.core.wire.usage_limits import find_reset
 from corral.local.agents import chat
 from tests.contract.local.test_chat_agent import completion, model_api
 
@@ -121,7 +124,14 @@ def test_a_cut_answer_survives_a_failure_of_the_next_attempt(talk):
         ("[THINK]Hm[/THINK]Yes.", "Yes."),
         ([{"type": "thinking", "text": "Hm"}, {"type": "text", "text": "Yes."}], "Yes."),
         ("<think>Hm.</think>Write <think>this</think>.", "Write <think>this</think>."),
-        ("One.\n<think>\nHm\n</think>\nTwo.", "One.\nTwo."),
+        ("One.\n<think>\nHm\n</think>\nTwo.", None),
+        ([{"text": "<tho"}, {"text": "ught>Hm</th"}, {"text": "ought>Yes."}], "Yes."),
+        ("<think>Hm</think><reasoning>A</reasoning> B", "<reasoning>A</reasoning> B"),
+        ("<think>Hm</think><response><id/></response>", "<response><id/></response>"),
+        ("<thought> is not an HTML tag.", None),
+        ('Use <thought id="1">a</thought> or `b</thought>`.', None),
+        ("Here is my thought process: add them.", None),
+        ("Thanks. Here is my response: no.", None),
         ("```\n<think>\nHm\n</think>\n```", None),
         ("It starts with <think> and goes on.", None),
         ("It is `</think>`, so write </think> last.", None),
@@ -133,6 +143,36 @@ def test_reasoning_is_removed_and_other_text_is_kept(talk, content, shown):
     assert talk.say("hi", completion(content)) == (shown or content)
     talk.say("again")
     assert talk.requests == [["hi", shown or content, "again"]]
+
+
+def test_the_reasoning_of_each_model_family_is_removed_unless_it_is_quoted(talk):
+    for content in (
+        "<thought>Hm</thought>Yes.",
+        "Hm\n</thought>\n\nYes.",
+        " <reasoning> Hm </reasoning>\n\nYes.",
+        "<seed:think>Hm</seed:think>Yes.",
+        "</mm:think>Yes.",
+        "<ifm|think_fast>Hm</ifm|think_fast>Yes.",
+        "◁think▷Hm◁/think▷Yes.",
+        "<|channel>thought\nHm<channel|>Yes.",
+        "<think>\nHm\n</think>\n<answer>\nYes.\n</answer>",
+        "Hm<|END_THINKING|><|START_TEXT|>Yes.<|END_TEXT|>",
+        "<|channel|>analysis<|message|>Hm<|end|><|start|>assistant<|channel|>final<|message|>Yes.",
+        "<|channel|>final<|message|>Yes.<|return|>",
+        " to=self<|message|>Hm<|eom|><|start|>assistant to=user<|message|>Yes.<|eot|>",
+        "Hm<|close|>think<|sep|><|open|>response<|sep|>Yes.<|close|>response<|sep|>",
+        "Hm\n[BEGIN FINAL RESPONSE]\nYes.\n[END FINAL RESPONSE]\n<|end|>",
+        "Here is my thought process: Hm. Here is my response: Yes.",
+    ):
+        body = json.dumps(completion(content)[1]).encode()
+        assert talk.say("hi", (200, (bytes([byte]) for byte in body))) == "Yes."
+        quoted = f"```\n{content}\n```"
+        assert talk.say("hi", completion(quoted)) == quoted
+
+
+def test_tags_that_the_sender_asks_for_are_kept(talk):
+    text = "<reasoning>It is even.</reasoning>No."
+    assert talk.say("Is 8 prime? Explain in <reasoning> tags.", completion(text)) == text
 
 
 @pytest.mark.parametrize("text", ["<think> opens it.", "It ends with:\n</think>\n\nThat is all."])
@@ -187,10 +227,27 @@ def test_a_server_that_is_down_is_named(talk):
 
 
 def test_retries_wait_as_long_as_the_server_asks(talk):
-    date = email.utils.formatdate(time.time() + 300, usegmt=True)
+    date = email.utils.formatdate(time.time() + 50, usegmt=True)
     busy = [(429, b"", {"Retry-After": after}) for after in ("7", "soon", date)]
     assert talk.say("hi", *busy, (200, b"\n \n" + json.dumps(HELLO[1]).encode())) == "Hello."
-    assert talk.delays == [7, 1, pytest.approx(300, abs=60)]
+    assert talk.delays == [7, 1, pytest.approx(50, abs=30)]
+
+
+@pytest.mark.parametrize(
+    ("response", "cause"),
+    [(failure(429), "rate limit"), (failure(503), "overloaded"), (failure(503, "Loading"), "load")],
+)
+def test_a_long_wait_is_reported_at_once(talk, monkeypatch, response, cause):
+    monkeypatch.setenv("CORRAL_TURN_TIMEOUT_S", "3600")
+    end = time.time() + 1500
+    for after in ("1500", email.utils.formatdate(end, usegmt=True)):
+        with pytest.raises(chat.ChatError) as caught:
+            talk.say("hi", (*response, {"Retry-After": after}))
+        assert talk.delays == []
+        notice = caught.value.describe()
+        assert cause in notice
+        assert "wait 25 minutes" in notice
+        assert end - 1 <= find_reset(notice).timestamp() < end + 120
 
 
 def test_a_loading_model_is_awaited_until_just_before_the_timeout(talk, monkeypatch):
@@ -247,7 +304,72 @@ def test_the_sender_is_told_of_a_picture_that_the_model_refuses(talk, refusal):
 
 def test_a_prompt_that_the_server_truncates_silently_is_marked(talk):
     assert chat.PARTLY_READ_NOTE in talk.say("word " * 5000, completion("Hi.", tokens=(2048, 2)))
+    talk.say("/clear")
     assert talk.say("word " * 2000, completion("Hi.", tokens=(2048, 2))) == "Hi."
+
+
+def test_a_truncated_file_of_any_kind_is_marked(talk):
+    for text in (
+        "".join(f"{n},ann,{n * 37}\n" for n in range(1000)),
+        json.dumps([{"id": n} for n in range(1000)], separators=(",", ":")),
+        "今天的会议讨论了明年的预算和人员安排。" * 400,
+        base64.b64encode(random.Random(1).randbytes(6000)).decode(),
+        "if(a[i]>b){c=f(a,i)}" * 400,
+    ):
+        reply = talk.say("Sum?", completion("Hi.", tokens=(1024, 2)), files={"a": text.encode()})
+        assert chat.PARTLY_READ_NOTE in reply
+        assert talk.say("And?") == chat.UNSEEN_NOTE.format("the earlier file `a`") + "\n\nHello."
+
+
+def test_efficient_tokens_and_cached_prompts_are_not_marked(talk):
+    for text in (" telecommunications" * 1000, ("=" * 79 + "\n") * 500, "a" + " " * 50_000):
+        assert talk.say(text, completion("Hi.", tokens=(1024, 2))) == "Hi."
+        talk.say("/clear")
+    cached = completion("Hi.", tokens=(1024, 2))
+    cached[1]["usage"]["prompt_tokens_details"] = {"cached_tokens": 4000}
+    assert talk.say("word " * 5000, cached) == "Hi."
+    assert talk.say("And?", completion("Hi.", tokens=(9, 2))) == "Hi."
+
+
+def ollama(context_tokens):
+    """Each word is a token. Old messages are left out, and then the last one is cut."""
+
+    def respond(messages):
+        sizes = [len(message["content"].split()) for message in messages]
+        while sizes[1:] and sum(sizes) > context_tokens:
+            del sizes[0]
+        status, body = completion("Hi.", tokens=(min(sum(sizes), context_tokens), 2))
+        return status, body | {"system_fingerprint": "fp_ollama"}
+
+    return respond
+
+
+def test_ollama_is_asked_again_if_the_estimate_cannot_decide(talk):
+    assert talk.say("word " * 1024, ollama(2048)) == "Hi."
+    assert chat.PARTLY_READ_NOTE in talk.say("word " * 1030, ollama(1024))
+
+
+def refuse_long(messages):
+    return failure(413) if len(str(messages)) > 4000 else HELLO
+
+
+@pytest.mark.parametrize("is_pasted", [False, True])
+@pytest.mark.parametrize(
+    ("words", "server"), [(8000, HELLO), (2000, refuse_long), (2000, ollama(1024))]
+)
+def test_the_sender_is_told_once_of_a_file_that_leaves_the_history(talk, words, server, is_pasted):
+    talk.store(2)
+    text = "word " * words
+    if is_pasted:
+        assert talk.say(text) == "Hello."
+    else:
+        assert talk.say("Read it.", files={"a.txt": text.encode()}) == "Hello."
+    told = talk.say("And?", server, turn="t")
+    assert told.count("long message" if is_pasted else "`a.txt`") == 1
+    assert talk.say("And?", turn="t") == told  # resumed after a kill
+    assert talk.say("More?", server) in ("Hello.", "Hi.")
+    assert talk.requests[0][0] == "q0"
+    assert "no longer see" in talk.requests[0][4]
 
 
 def test_commands_do_not_reach_the_model_even_in_a_group(talk, monkeypatch):

@@ -4,7 +4,10 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
-_RESET: Final = re.compile(r"limit is reached, and resets on (2\d{3}-\d\d-\d\d \d\d:\d\d) UTC")
+_RESET: Final = re.compile(
+    r"(?:limit is reached, and resets on|asks to wait \w+ \w+, until)"  # the chat agent's is second
+    r" (2\d{3}-\d\d-\d\d \d\d:\d\d) UTC"
+)
 
 
 def format_reset(instant: datetime) -> str:

@@ -17,6 +17,7 @@ from corral.cowboy.runner.plan import (
     VoicePlan,
 )
 from corral.cowboy.runner.protocol import REPLY_MAX_BYTES_LIMIT
+from corral.cowboy.system_prompt import move_system_prompt
 
 _VOICE_KEYS = ("transcriber", "transcriber_variables", "transcriber_timeout_s", "audio_max_s")
 
@@ -66,9 +67,11 @@ def _build_plan(name: str, source: SourceConfig, inherited: ChainMap[str, str]) 
             late_output=source.late_output,
             late_per_hour_max=source.late_per_hour_max,
         )
+    environment = inherited.new_child(runner.environment)
+    command, variables = move_system_prompt(runner.command, environment.get("PATH"))
     return ExecPlan(
-        command=runner.command,
-        environment=inherited.new_child(runner.environment),
+        command=command,
+        environment=environment.new_child(variables),
         turn_timeout_s=runner.turn_timeout_s,
         output=OutputRules(
             runner.output == "json", runner.reply_max_bytes, source.attachments_max_bytes

@@ -27,20 +27,27 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
 HISTORY_MAX_CHARS = 32_000
+LONG_MESSAGE_CHARS = 8_000  # from here on, pasted text counts as a file
+CAPTION_MAX_CHARS = 500  # what the history keeps of a message whose file it drops
+CONTEXT_MIN_TOKENS = 500  # a smaller count may be only the uncached part of a prompt
 RESPONSE_MAX_BYTES = 8 * 1024 * 1024
 TEXT_FILE_MAX_BYTES = 256 * 1024
 PICTURE_MAX_BYTES = 8 * 1024 * 1024
 TIMEOUT_DEFAULT_S = 600  # if started by hand
 RETRY_BRIEFLY_S = 3  # for an error that seldom passes
 RETRY_BUSY_S = 90  # most rate limits count per minute
+RETRY_AFTER_MAX_S = 60  # a longer wait ends the turn, so that the sender learns of it
 BACKOFF_MAX_S = 8
+SYSTEM_VARIABLE = "CHAT_SYSTEM_PROMPT"
 
-# The keys are "turn", "user" and "assistant". "reply" (if notes were added) and "usage" may follow.
+# The keys are "turn", "user" and "assistant". "reply" (if notes were added), "usage" and
+# "read" ("all" or "part" of the message) may follow.
 Exchange = dict[str, str]
 Content = str | list[dict[str, Any]]
 
@@ -117,6 +124,24 @@ class ChatError(Exception):
     retry_for_s: float = 0
     retry_after_s: float = 0  # the delay that the server asks for
 
+    def describe(self) -> str:
+        """Add the wait to the cause. The bridge reads its end, and offers `!retry at` for it."""
+        if self.retry_after_s <= 0 or not (self.retry_for_s or self.cause == NO_CREDIT):
+            return self.cause
+        problem = self.cause.partition(";")[0]
+        if self.retry_after_s > 366 * 86_400:
+            return f"{problem}; the server asks to wait more than a year"
+        end = datetime.fromtimestamp(math.ceil((time.time() + self.retry_after_s) / 60) * 60, UTC)
+        wait = format_wait(self.retry_after_s)
+        return f"{problem}; the server asks to wait {wait}, until {end:%Y-%m-%d %H:%M} UTC"
+
+
+def format_wait(seconds: float) -> str:
+    for unit, unit_s in (("days", 86_400), ("hours", 3_600), ("minutes", 60), ("seconds", 1)):
+        if seconds >= 2 * unit_s:
+            return f"{round(seconds / unit_s)} {unit}"
+    return "a second"
+
 
 def classify_error(status: int, error: object) -> ChatError:
     """`error` is the response's `error` value, or else its whole body."""
@@ -142,24 +167,118 @@ def classify_embedded_error(error: object) -> ChatError:
     return replace(failure, retry_for_s=RETRY_BRIEFLY_S if is_busy else 0)
 
 
-def parse_retry_after(value: str) -> float:
-    """Return the seconds that a Retry-After header asks for, as a number or a date."""
+def parse_retry_after(value: str, server_date: str = "") -> float:
+    """Return the seconds that a Retry-After header asks for. A date is by the server's clock."""
     if re.fullmatch(r"\d+(\.\d+)?", value.strip()):
         return float(value)
-    with contextlib.suppress(ValueError, OverflowError):
-        if date := email.utils.parsedate_tz(value):
-            return email.utils.mktime_tz(date) - time.time()
+    if end := parse_date(value):
+        return end - (parse_date(server_date) or time.time())
     return 0
 
 
-# ---- responses ----------------------------------------------------------------------------------
+def parse_date(value: str) -> int | None:
+    with contextlib.suppress(ValueError, OverflowError):
+        if date := email.utils.parsedate_tz(value):
+            return email.utils.mktime_tz(date)
+    return None
 
-_REASONING_START = re.compile(r"\s*(?:<(think|thinking)>|\[THINK\])")
-# A closing tag that ends a line or sentence, or touches a word. "Write </think> last" has none.
-_UNOPENED_END = re.compile(
-    r"(?:^|[.!?]) *</think>|(?<=[^\s`\"'(*])</think>|</think>\n\n", re.MULTILINE
+
+# ---- reasoning ----------------------------------------------------------------------------------
+
+# Also with a vendor's affix, as in <seed:think> and <ifm|think_fast>.
+_REASONING_TAG = re.compile(
+    r"</?((?:\w+[:|_])?think(?:_fast|_faster|:\w+)?|thinking|thoughts?|reasoning)>", re.IGNORECASE
 )
-_CODE_OR_REASONING = re.compile(r"(?ms)(?P<code>```.*?(```|\Z))|^<think>\n.*?(</think>\s*|\Z)")
+_REASONING_MARKERS = {
+    "[THINK]": "[/THINK]",  # Mistral
+    "◁think▷": "◁/think▷",  # Kimi
+    "<|open|>think<|sep|>": "<|close|>think<|sep|>",  # Kimi K3
+    "<|channel>thought": "<channel|>",  # Gemma 4
+    "<unused94>thought": "<unused95>",  # MedGemma
+    "<|START_THINKING|>": "<|END_THINKING|>",  # Cohere
+    "<|inner_prefix|>": "<|inner_suffix|>",  # Apertus
+    "<|begin_of_thought|>": "<|end_of_thought|>",
+    "<|channel|>analysis": "<|channel|>final<|message|>",  # gpt-oss
+    "to=self<|message|>": "to=user<|message|>",  # Muse
+    "<|content_thinking|>": "<|content_text|>",  # Inkling
+    "Here are my reasoning steps:": "[BEGIN FINAL RESPONSE]",  # Apriel
+    "Here is my thought process:": "Here is my response:",  # Granite 3.2
+}
+_ROLE = re.compile(r"\A\s*(<\|start\|>assistant|<\|message_model\|>)?\s*")
+_ANSWER_START = re.compile(
+    r"\A\s*(<\|(START_(RESPONSE|TEXT)|begin_of_solution|content_text)\|>"
+    r"|<\|open\|>response<\|sep\|>|(<\|channel\|>final|to=user)<\|message\|>)\s*"
+)
+_ANSWER_END = re.compile(
+    r"(<\|(END_(RESPONSE|TEXT)|end_of_solution|end_message|return|end|eot)\|>\s*"
+    r"|<\|close\|>\w+<\|sep\|>\s*|\[END FINAL RESPONSE\]\s*){1,3}\Z"
+)
+_ANSWER_ELEMENT = re.compile(r"<(answer|response)>((?:(?!</\1>).)*)(</\1>\s*)?", re.DOTALL)
+
+
+def remove_reasoning(
+    text: str, prompt: str, *, is_separate: bool = False, is_cut: bool = False
+) -> str:
+    """Remove the reasoning that opens a reply. `is_separate`: the server has moved it already."""
+    markers = list(_REASONING_MARKERS.items())
+    if tag := _REASONING_TAG.search(text):
+        markers.append((f"<{tag[1]}>", f"</{tag[1]}>"))
+    body = _ROLE.sub("", text)
+    for opening, closing in markers:
+        if body.startswith(opening):
+            rest = skip_blocks(body, opening, closing, prompt, is_cut=is_cut)
+            return text if rest == body else unwrap_answer(rest, prompt)
+    if (start := _ANSWER_START.match(body)) and start[1] not in prompt:
+        return unwrap_answer(body, prompt)
+    for opening, closing in markers:
+        if is_separate or opening in prompt or closing in prompt:
+            continue
+        if end := find_unopened_end(text, opening, closing):
+            return unwrap_answer(text[end:].lstrip(), prompt)
+    return text
+
+
+def skip_blocks(text: str, opening: str, closing: str, prompt: str, *, is_cut: bool) -> str:
+    """Return what follows the leading blocks. A marker may also be what the answer is about."""
+    is_subject = opening in prompt or closing in prompt
+    if is_subject and re.match(r"<thought|<reasoning|Here ", opening, re.IGNORECASE):
+        return text  # plain words, which a sender may ask for as a format
+    marker = re.escape(closing)
+    while text.startswith(opening):
+        begins_sentence = text.startswith(" ", len(opening))
+        end = re.search(f"(?<!`){marker}|{marker}(?!`)", text)
+        if not end:
+            is_prose = opening.endswith(":") or (begins_sentence and (is_subject or not is_cut))
+            return text if is_prose else ""
+        if is_subject and begins_sentence and text.startswith(" ", end.end()):
+            break
+        text = text[end.end() :].lstrip()
+    return text
+
+
+def find_unopened_end(text: str, opening: str, closing: str) -> int | None:
+    """Return where the answer begins if the chat template has put `opening` into the prompt."""
+    if closing not in text or closing.endswith(":"):
+        return None
+    # The marker ends a line or sentence, or touches a word. "Write </think> last" has none.
+    marker = re.escape(closing)
+    end = re.search(rf"(?m)(?:^|[.!?]) *{marker}|(?<=[^\s`\"'(*]){marker}|{marker}\n\n", text)
+    if not end:
+        return None
+    before = text[: end.start()]
+    is_code = before.count("```") % 2 or before.rpartition("\n")[2].count("`") % 2
+    return None if is_code or opening.removesuffix(">") in before else end.end()
+
+
+def unwrap_answer(text: str, prompt: str) -> str:
+    """Remove the markers that some reasoning models put around their answer."""
+    if element := _ANSWER_ELEMENT.fullmatch(text):
+        is_xml = element[2].lstrip().startswith("<") or "xml" in prompt.lower()
+        return text if is_xml or f"<{element[1]}>" in prompt else element[2].strip()
+    return _ANSWER_END.sub("", _ANSWER_START.sub("", text)).rstrip()
+
+
+# ---- responses ----------------------------------------------------------------------------------
 
 
 @dataclass
@@ -169,29 +288,12 @@ class Answer:
     is_filtered: bool = False
     input_tokens: int = 0  # 0: not reported
     output_tokens: int = 0
+    cached_tokens: int = 0  # servers disagree on whether `input_tokens` includes them
+    is_ollama: bool = False
 
     @property
     def size(self) -> int:
         return (self.output_tokens or len(self.text)) if self.text else 0
-
-
-def remove_reasoning(text: str, prompt: str, *, is_separate: bool = False) -> str:
-    """Remove reasoning. `is_separate`: the server has moved it to a field of its own."""
-    is_subject = "think>" in prompt  # the answer may well quote the tags
-    while start := _REASONING_START.match(text):
-        tag = re.escape(f"</{start[1]}>" if start[1] else "[/THINK]")
-        end = re.search(f"(?<!`){tag}|{tag}(?!`)", text)
-        if not end and is_subject and text.startswith(" ", start.end()):
-            break
-        text, is_separate = text[end.end() :].lstrip() if end else "", True
-    if is_subject:
-        return text
-    if not is_separate and (end := _UNOPENED_END.search(text)):
-        # Some chat templates put the opening tag into the prompt.
-        before = text[: end.start()]
-        if "<think>" not in before and before.count("```") % 2 == 0:
-            text = text[end.end() :].lstrip()
-    return _CODE_OR_REASONING.sub(lambda found: found["code"] or "", text)
 
 
 def read_answer(body: object, prompt: str) -> Answer:
@@ -211,14 +313,23 @@ def read_answer(body: object, prompt: str) -> Answer:
             raise ChatError(BAD_URL, f"the response is {str(body)[:200]!r}")
     content = join_text(message.get("content")) or join_text(message.get("refusal"))
     is_separate = bool(message.get("reasoning_content") or message.get("reasoning"))
-    text = remove_reasoning(content, prompt, is_separate=is_separate)
     finish = choice.get("finish_reason")
-    answer = Answer(text if text.strip() else "", is_filtered=finish == "content_filter")
-    answer.is_cut = finish in ("length", "model_length", "max_tokens")
+    is_cut = finish in ("length", "model_length", "max_tokens")
+    text = remove_reasoning(content, prompt, is_separate=is_separate, is_cut=is_cut)
+    answer = Answer(text if text.strip() else "", is_cut, is_filtered=finish == "content_filter")
+    answer.is_ollama = rest.get("system_fingerprint") == "fp_ollama"
+    answer.cached_tokens = count_cached(usage) or count_cached(rest.get("timings"))
     match usage:
         case {"prompt_tokens": int(read), "completion_tokens": int(written)}:
             answer.input_tokens, answer.output_tokens = read, written
     return answer
+
+
+def count_cached(value: object, key: str = "") -> int:
+    """Add up the counts such as `cached_tokens`, `cache_read_input_tokens` and `cache_n`."""
+    if isinstance(value, dict):
+        return sum(count_cached(item, name) for name, item in value.items())
+    return value if isinstance(value, int) and "cache" in key and "miss" not in key else 0
 
 
 def join_text(content: object) -> str:
@@ -231,6 +342,37 @@ def join_text(content: object) -> str:
         case dict() if content.get("type") in (None, "text", "output_text", "refusal"):
             return join_text(content.get("text") or content.get("refusal"))
     return ""
+
+
+# ---- token counts -------------------------------------------------------------------------------
+
+_REPETITION = re.compile(r"([^\x00-\x7f]{1,8}?)\1{3,}")  # a common phrase may be a single token
+_ENCODED = re.compile(r"[A-Za-z0-9+/]{40,}")
+# Tokenizers split text into such pieces first, and seldom have a token that spans two.
+_PIECE = re.compile(
+    r"[0-9]{1,3}"
+    r"|(?:[^\w\n]|_)?(?:"
+    r"[\u3400-\u9fff\uac00-\ud7af]{1,3}[\u3040-\u30ff]{0,3}"  # Chinese, Korean and Japanese
+    r"|[\u0e00-\u109f\u1780-\u17ff\u3040-\u30ff]{1,6}"  # other scripts without spaces
+    r"|[A-Za-z'\u00c0-\u0dff\u10a0-\u177f\u1800-\u1fff]{1,24})"
+    r"| ?[!-/:-@\[-`{-~\u2000-\u206f\u2500-\u259f]{1,128}[\r\n]*|\n\s*\n|\n|\S[\r\n]*"
+)
+
+
+def count_tokens_min(text: str) -> int:
+    """Estimate from below: current tokenizers need 1.2 to 3 times as many for most texts."""
+    text = _REPETITION.sub(lambda run: run[0][: len(run[0]) // 3], text)
+    pieces = len(_PIECE.findall(text))
+    for run in _ENCODED.findall(text):
+        if sum(map(str.isupper, run)) > len(run) / 3:  # base64 or DNA, which has no words
+            varied = re.sub(r"(.)\1{3,}", r"\1", run)
+            pieces += max(int(len(varied) / 2.5) - len(_PIECE.findall(run)), 0)
+    return int(pieces * 0.85)
+
+
+def is_context_size(tokens: int) -> bool:
+    """Ollama cuts a prompt to its context's size or to half of it, give or take a few tokens."""
+    return tokens > 200 and any((tokens + 1) % step < 16 for step in (250, 256))
 
 
 # ---- requests -----------------------------------------------------------------------------------
@@ -317,7 +459,8 @@ def read_http_error(error: urllib.error.HTTPError) -> ChatError:
     if isinstance(body, dict):
         body = body.get("error") or body
     failure = classify_error(error.code, body)
-    failure.retry_after_s = parse_retry_after(error.headers.get("Retry-After", ""))
+    retry_after = error.headers.get("Retry-After", "")
+    failure.retry_after_s = parse_retry_after(retry_after, error.headers.get("Date", ""))
     if error.code == 402 and failure.retry_after_s > 0:  # credit that running requests still hold
         failure.retry_for_s = RETRY_BUSY_S
     return failure
@@ -330,25 +473,29 @@ class Model:
         self._options = options
         self._deadline = time.monotonic() + read_time_limit_s()
 
-    def request(self, history: list[Exchange], content: Content) -> Answer:
-        """Send the conversation. Retry with backoff for as long as the error may pass."""
+    def _send(
+        self, history: list[Exchange], content: Content, timeout_s: float, **limits: int
+    ) -> Answer:
         system, roles = self._options.system, ("user", "assistant")
         messages: list[dict[str, Any]] = [{"role": "system", "content": system}] if system else []
         messages += [{"role": role, "content": old[role]} for old in history for role in roles]
         messages.append({"role": "user", "content": content})
-        body = json.dumps({"model": self._options.model, "messages": messages, "stream": False})
+        body = {"model": self._options.model, "messages": messages, "stream": False, **limits}
+        response = post(self._options.url, json.dumps(body).encode(), max(timeout_s, 0.1))
+        return read_answer(response, join_text(content))
+
+    def request(self, history: list[Exchange], content: Content) -> Answer:
+        """Send the conversation. Retry with backoff for as long as the error may pass."""
         waited_s: dict[str, float] = {}  # by cause
         backoff_s = 0.5
         while True:
             try:
-                left_s = max(self._deadline - time.monotonic(), 0.1)
-                response = post(self._options.url, body.encode(), left_s)
-                return read_answer(response, join_text(content))
+                return self._send(history, content, self._deadline - time.monotonic())
             except ChatError as error:
                 delay_s, spent_s = max(backoff_s, error.retry_after_s), waited_s.get(error.cause, 0)
                 # The last attempt needs a moment too, or its cause would be the timeout.
                 is_too_late = time.monotonic() + delay_s + 0.5 > self._deadline
-                if is_too_late or spent_s >= error.retry_for_s:
+                if is_too_late or delay_s > RETRY_AFTER_MAX_S or spent_s >= error.retry_for_s:
                     raise
                 waited_s[error.cause] = spent_s + delay_s
             time.sleep(delay_s)
@@ -357,6 +504,7 @@ class Model:
     def answer(self, history: list[Exchange], content: Content) -> tuple[Answer, list[Exchange]]:
         """Drop the older half of the history until the answer fits. Return it and that history."""
         cut: list[tuple[Answer, list[Exchange]]] = []
+        whole = history
         while True:
             try:
                 answer = self.request(history, content)
@@ -374,9 +522,30 @@ class Model:
                     if any(old.text for old, _ in cut):
                         break
                     raise
-            history = history[(len(history) + 1) // 2 :]
+            older = history[: (len(history) + 1) // 2]
+            history = history[len(older) :]
+            if find_files(older):  # without them, all the rest may fit
+                whole = [drop_files(old) if old in older else old for old in whole]
+                history = whole
         # Among equally long answers, the first has seen the most history.
         return max(cut, key=lambda attempt: attempt[0].size)
+
+    def has_truncated(self, history: list[Exchange], content: Content, answer: Answer) -> bool:
+        """Whether the server has cut the newest message. Only its count of tokens shows that."""
+        text = join_text(content)
+        read = answer.input_tokens
+        if CONTEXT_MIN_TOKENS < read < count_tokens_min(text) - answer.cached_tokens:
+            return True
+        tokens_max = len(f"{self._options.system or ''}{text}".encode(errors="replace"))
+        if not (answer.is_ollama and is_context_size(read) and read < tokens_max):
+            return False
+        # The estimate cannot decide. If a longer message has the same count, both were cut.
+        timeout_s = (self._deadline - time.monotonic()) / 2
+        try:
+            longer = self._send(history, f"{text} 1 2 3", timeout_s, max_tokens=1)
+        except ChatError:
+            return False
+        return longer.input_tokens == read
 
 
 # ---- attachments --------------------------------------------------------------------------------
@@ -479,6 +648,60 @@ def read_message(prompt: str) -> Message:
 
 # ---- the history --------------------------------------------------------------------------------
 
+_FILE = re.compile(r"^\[Attached file ([^\n`]+)\]\n.*?\n\[End of \1\]$", re.DOTALL | re.MULTILINE)
+_DROPPED = "[You can no longer see the rest of this message or its files. Do not guess.]"
+
+
+def find_files(history: list[Exchange]) -> dict[str, str]:
+    """Map the text of each file and each long message to what a note calls it."""
+    names = {}
+    for exchange in history:
+        user = exchange["user"]
+        files = {file[0]: f"the earlier file `{file[1]}`" for file in _FILE.finditer(user)}
+        if not files and (len(user) >= LONG_MESSAGE_CHARS or exchange.get("read") == "part"):
+            files[user] = "an earlier long message"
+        names |= files
+    return names
+
+
+def drop_files(exchange: Exchange) -> Exchange:
+    """Keep only the question and the answer."""
+    if not find_files([exchange]):
+        return exchange
+    caption = exchange["user"].partition("[Attached file ")[0][:CAPTION_MAX_CHARS].rstrip()
+    return exchange | {"user": f"{caption}\n\n{_DROPPED}", "read": "all"}
+
+
+def drop_skipped_files(history: list[Exchange], user: str, answer: Answer) -> None:
+    """Ollama leaves out the oldest messages that do not fit, without an error."""
+    if not (answer.is_ollama and answer.input_tokens and find_files(history)):
+        return
+    tokens = count_tokens_min(user)
+    for index, old in reversed(list(enumerate(history))):
+        tokens += count_tokens_min(old["user"]) + count_tokens_min(old["assistant"])
+        if tokens > answer.input_tokens + answer.cached_tokens:
+            history[index] = drop_files(old)
+
+
+def count_chars(history: list[Exchange]) -> int:
+    return sum(len(old["user"]) + len(old["assistant"]) for old in history)
+
+
+def trim(history: list[Exchange]) -> None:
+    """Limit all but the newest exchange. A file that cannot stay takes nothing with it."""
+    for index in reversed(range(len(history) - 1)):
+        if find_files([history[index]]) and count_chars(history[index:-1]) > HISTORY_MAX_CHARS:
+            history[index] = drop_files(history[index])
+    while count_chars(history[:-1]) > HISTORY_MAX_CHARS:
+        del history[0]
+
+
+def describe_loss(note: str, before: list[Exchange], after: list[Exchange]) -> list[str]:
+    """Return the note if a file has left the history. That happens once for each file."""
+    kept = find_files(after)
+    lost = [name for text, name in find_files(before).items() if text not in kept]
+    return [note.format(" and ".join(dict.fromkeys(lost)))] if lost else []
+
 
 def load(path: Path) -> list[Exchange] | None:
     """Return the usable exchanges, or None if the file is damaged."""
@@ -489,7 +712,8 @@ def load(path: Path) -> list[Exchange] | None:
     for exchange in stored:
         match exchange:
             case {"user": str(prompt), "assistant": str(text)}:
-                text = remove_reasoning(text, prompt)  # earlier releases stored it
+                if "read" not in exchange:  # earlier releases stored reasoning
+                    text = remove_reasoning(text, prompt)
                 if text.strip():
                     history.append(exchange | {"assistant": text})
     return history
@@ -497,10 +721,7 @@ def load(path: Path) -> list[Exchange] | None:
 
 def save(path: Path, history: list[Exchange]) -> None:
     """Replace the history atomically, so that a kill leaves the old one or the new one."""
-    while (
-        sum(len(turn["user"]) + len(turn["assistant"]) for turn in history[:-1]) > HISTORY_MAX_CHARS
-    ):
-        del history[0]
+    trim(history)
     scratch = path.with_suffix(".new")
     with scratch.open("w", encoding="utf-8") as file:
         json.dump(history, file)
@@ -516,6 +737,8 @@ _COMMAND = re.compile(r"(!model|!mode|!usage|!projects?|/compact)([ \t][^\n]*)?"
 CUT_NOTE = "(This answer was cut off: the model reached its context or output limit.)"
 FILTER_NOTE = "(The model server's content filter cut off this answer.)"
 PARTLY_READ_NOTE = "(The prompt is too long for the model's context: it read only a part.)"
+UNSEEN_NOTE = "(I answered without {}: it no longer fits in the model's context.)"
+DROPPED_NOTE = "(The history no longer has room for {}. Send it again to ask more about it.)"
 DAMAGED_NOTE = "(The saved history was damaged, so this is a new conversation.)"
 _PICTURE_REASONS = {
     NO_PICTURES: NO_PICTURES,
@@ -547,7 +770,7 @@ def ask(model: Model, history: list[Exchange], message: Message) -> tuple[Answer
         try:
             return model.answer(history, message.format_content())
         except ChatError as error:
-            if error.cause not in _PICTURE_REASONS:
+            if error.cause not in _PICTURE_REASONS or error.retry_after_s > RETRY_AFTER_MAX_S:
                 raise
             message.drop_pictures(_PICTURE_REASONS[error.cause])
             if error.cause == FAILED and message.is_unreadable and "image" not in error.detail:
@@ -561,8 +784,9 @@ def converse(
     model: Model, history: list[Exchange], message: Message
 ) -> tuple[str, Exchange | None]:
     """Return the reply, and the exchange to remember. Shortens `history` to what has fitted."""
+    fitting = [drop_files(old) if old.get("read") == "part" else old for old in history]
     try:
-        answer, history[:] = ask(model, history, message)
+        answer, history[:] = ask(model, fitting, message)
     except ChatError as error:
         if error.cause != FILTERED:
             raise
@@ -576,13 +800,15 @@ def converse(
             return "\n\n".join(notes), None
         raise ChatError(NO_ROOM if answer.is_cut else BLANK)
     user = message.format_text("You saw it for your next answer only.")
-    exchange = {"user": user, "assistant": text}
+    exchange = {"user": user, "assistant": text, "read": "all"}
     if answer.input_tokens:
         read, written = answer.input_tokens, answer.output_tokens
         exchange["usage"] = f"{read:,} input and {written:,} output tokens"
-    # Ollama truncates a prompt silently. A word is at least one token, and no context is tiny.
-    if 500 < answer.input_tokens < len(user.split()):
+    if model.has_truncated(history, message.format_content(), answer):
+        exchange["read"] = "part"
         notes.append(PARTLY_READ_NOTE)
+    else:
+        drop_skipped_files(history, user, answer)
     if answer.is_cut or answer.is_filtered:
         fence = "\n```" if len(re.findall(r"(?m)^ *```", text)) % 2 else ""
         text = f"{text.rstrip()}{fence}\n\n{CUT_NOTE if answer.is_cut else FILTER_NOTE}"
@@ -608,11 +834,18 @@ def run_turn(options: argparse.Namespace, prompt: str) -> str:
             return notes[0]
     if text := run_command(prompt, options.model, history):
         return "\n\n".join([*notes, text])
-    text, exchange = converse(Model(options), history, read_message(prompt))
-    text = "\n\n".join([*notes, text])
-    if path and exchange:
-        shown = {"reply": text} if text != exchange["assistant"] else {}
-        save(path, [*history, {"turn": turn, **exchange, **shown}])
+    seen = list(history)
+    text, exchange = converse(Model(options), seen, read_message(prompt))
+    if not (path and exchange):
+        return "\n\n".join([*notes, text])
+    kept = [*seen, exchange]
+    notes += describe_loss(UNSEEN_NOTE, history, kept)
+    trim(kept)
+    text = "\n\n".join([*notes, text, *describe_loss(DROPPED_NOTE, seen, kept)])
+    exchange["turn"] = turn
+    if text != exchange["assistant"]:
+        exchange["reply"] = text
+    save(path, kept)
     return text
 
 
@@ -646,7 +879,12 @@ def main() -> None:
     url = os.environ.get("OPENAI_BASE_URL")
     parser.add_argument("--url", default=url, required=not url, help="default: $OPENAI_BASE_URL")
     parser.add_argument("--model", required=True)
-    parser.add_argument("--system", help="a system prompt; --system=TEXT if it begins with a dash")
+    parser.add_argument(
+        "--system",
+        default=os.environ.get(SYSTEM_VARIABLE),
+        help="a system prompt; --system=TEXT if it begins with a dash; "
+        f"default: ${SYSTEM_VARIABLE}, which other users cannot see",
+    )
     options = parser.parse_args()
     prompt = sys.stdin.buffer.read().decode(errors="replace")
     # A socket's timeout is not enough: a server may send keep-alive whitespace for ever.
@@ -656,7 +894,7 @@ def main() -> None:
         text = run_turn(options, prompt)
     except ChatError as error:
         detail = error.detail.replace(key, "[key]") if (key := read_key()) else error.detail
-        sys.exit(f"{options.url}: {detail or error.cause}\ncorral-cause: {error.cause}")
+        sys.exit(f"{options.url}: {detail or error.cause}\ncorral-cause: {error.describe()}")
     except OSError as error:
         sys.exit(f"{error}\ncorral-cause: cannot read or save the conversation; ask the operator")
     finally:
