@@ -11,6 +11,7 @@ from pathlib import Path
 
 from corral.core.errors import CorralError
 from corral.local import account_up, start, take_over, up_options
+from corral.local.command_line import hide_arguments
 from corral.local.config import file, last_start
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, bridge, own_agent
@@ -126,7 +127,7 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
 
 
 def run_program(argv: Sequence[str]) -> int:
-    return main(argv, owns_process=True)
+    return main(hide_arguments(argv), owns_process=True)
 
 
 if __name__ == "__main__":

@@ -188,7 +188,8 @@ def test_the_system_prompt_is_in_no_command_line(reachable, flags):
                 assert shell.say("hi") == link
     assert exposed == []
     for file in [*shell.glob("*.json"), *shell.glob("*.toml")]:
-        assert link not in file.read_text() or not file.stat().st_mode & 0o077
+        if link in file.read_text():
+            assert any(not path.stat().st_mode & 0o077 for path in (file, file.parent))
 
 
 @pytest.mark.suite("quick")

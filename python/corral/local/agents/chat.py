@@ -654,7 +654,7 @@ _DROPPED = "[You can no longer see the rest of this message or its files. Do not
 
 def find_files(history: list[Exchange]) -> dict[str, str]:
     """Map the text of each file and each long message to what a note calls it."""
-    names = {}
+    names: dict[str, str] = {}
     for exchange in history:
         user = exchange["user"]
         files = {file[0]: f"the earlier file `{file[1]}`" for file in _FILE.finditer(user)}
