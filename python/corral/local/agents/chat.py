@@ -5,15 +5,13 @@ becomes the reply. Each conversation has its own $CORRAL_CHANNEL_DIR and runs on
 the history needs no lock. After a non-zero exit the sender gets the `corral-cause:` line, and the
 operator finds the rest of standard error in `corral trace`.
 
-Saved deployments run this file by its path, so it imports only the standard library. To start your
-own agent, copy it and read from `main` upwards.
+Saved deployments run this file by its path, so it and its `chat_` modules need only the standard
+library. To start your own agent, copy it, run it with Corral's Python, and read from `main` up.
 """
 
 import argparse
 import base64
-import codecs
 import contextlib
-import email.utils
 import http.client
 import io
 import json
@@ -32,9 +30,22 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
-HISTORY_MAX_CHARS = 32_000
-LONG_MESSAGE_CHARS = 8_000  # from here on, pasted text counts as a file
-CAPTION_MAX_CHARS = 500  # what the history keeps of a message whose file it drops
+if not __package__ and Path(__file__).resolve().match("corral/local/agents/chat.py"):
+    sys.path.insert(0, str(Path(__file__).resolve().parents[3]))  # run by its path, with -IS
+
+from corral.local.agents.chat_encodings import decode_text
+from corral.local.agents.chat_history import (
+    HISTORY_MAX_CHARS,  # noqa: F401  released here
+    Exchange,
+    describe_loss,
+    drop_files,
+    find_files,
+    trim,
+)
+from corral.local.agents.chat_reasoning import remove_reasoning
+from corral.local.agents.chat_tokens import count_cached, count_tokens_min, is_context_size
+from corral.local.agents.chat_waits import format_wait, parse_retry_after
+
 CONTEXT_MIN_TOKENS = 500  # a smaller count may be only the uncached part of a prompt
 RESPONSE_MAX_BYTES = 8 * 1024 * 1024
 TEXT_FILE_MAX_BYTES = 256 * 1024
@@ -46,9 +57,6 @@ RETRY_AFTER_MAX_S = 60  # a longer wait ends the turn, so that the sender learns
 BACKOFF_MAX_S = 8
 SYSTEM_VARIABLE = "CHAT_SYSTEM_PROMPT"
 
-# The keys are "turn", "user" and "assistant". "reply" (if notes were added), "usage" and
-# "read" ("all" or "part" of the message) may follow.
-Exchange = dict[str, str]
 Content = str | list[dict[str, Any]]
 
 # ---- failures -----------------------------------------------------------------------------------
@@ -136,13 +144,6 @@ class ChatError(Exception):
         return f"{problem}; the server asks to wait {wait}, until {end:%Y-%m-%d %H:%M} UTC"
 
 
-def format_wait(seconds: float) -> str:
-    for unit, unit_s in (("days", 86_400), ("hours", 3_600), ("minutes", 60), ("seconds", 1)):
-        if seconds >= 2 * unit_s:
-            return f"{round(seconds / unit_s)} {unit}"
-    return "a second"
-
-
 def classify_error(status: int, error: object) -> ChatError:
     """`error` is the response's `error` value, or else its whole body."""
     text = str(error)
@@ -165,117 +166,6 @@ def classify_embedded_error(error: object) -> ChatError:
     failure = classify_error(int(code) if re.fullmatch(r"[45]\d\d", code) else 200, error)
     is_busy = failure.cause in (RATE_LIMITED, LOADING, BUSY)
     return replace(failure, retry_for_s=RETRY_BRIEFLY_S if is_busy else 0)
-
-
-def parse_retry_after(value: str, server_date: str = "") -> float:
-    """Return the seconds that a Retry-After header asks for. A date is by the server's clock."""
-    if re.fullmatch(r"\d+(\.\d+)?", value.strip()):
-        return float(value)
-    if end := parse_date(value):
-        return end - (parse_date(server_date) or time.time())
-    return 0
-
-
-def parse_date(value: str) -> int | None:
-    with contextlib.suppress(ValueError, OverflowError):
-        if date := email.utils.parsedate_tz(value):
-            return email.utils.mktime_tz(date)
-    return None
-
-
-# ---- reasoning ----------------------------------------------------------------------------------
-
-# Also with a vendor's affix, as in <seed:think> and <ifm|think_fast>.
-_REASONING_TAG = re.compile(
-    r"</?((?:\w+[:|_])?think(?:_fast|_faster|:\w+)?|thinking|thoughts?|reasoning)>", re.IGNORECASE
-)
-_REASONING_MARKERS = {
-    "[THINK]": "[/THINK]",  # Mistral
-    "◁think▷": "◁/think▷",  # Kimi
-    "<|open|>think<|sep|>": "<|close|>think<|sep|>",  # Kimi K3
-    "<|channel>thought": "<channel|>",  # Gemma 4
-    "<unused94>thought": "<unused95>",  # MedGemma
-    "<|START_THINKING|>": "<|END_THINKING|>",  # Cohere
-    "<|inner_prefix|>": "<|inner_suffix|>",  # Apertus
-    "<|begin_of_thought|>": "<|end_of_thought|>",
-    "<|channel|>analysis": "<|channel|>final<|message|>",  # gpt-oss
-    "to=self<|message|>": "to=user<|message|>",  # Muse
-    "<|content_thinking|>": "<|content_text|>",  # Inkling
-    "Here are my reasoning steps:": "[BEGIN FINAL RESPONSE]",  # Apriel
-    "Here is my thought process:": "Here is my response:",  # Granite 3.2
-}
-_ROLE = re.compile(r"\A\s*(<\|start\|>assistant|<\|message_model\|>)?\s*")
-_ANSWER_START = re.compile(
-    r"\A\s*(<\|(START_(RESPONSE|TEXT)|begin_of_solution|content_text)\|>"
-    r"|<\|open\|>response<\|sep\|>|(<\|channel\|>final|to=user)<\|message\|>)\s*"
-)
-_ANSWER_END = re.compile(
-    r"(<\|(END_(RESPONSE|TEXT)|end_of_solution|end_message|return|end|eot)\|>\s*"
-    r"|<\|close\|>\w+<\|sep\|>\s*|\[END FINAL RESPONSE\]\s*){1,3}\Z"
-)
-_ANSWER_ELEMENT = re.compile(r"<(answer|response)>((?:(?!</\1>).)*)(</\1>\s*)?", re.DOTALL)
-
-
-def remove_reasoning(
-    text: str, prompt: str, *, is_separate: bool = False, is_cut: bool = False
-) -> str:
-    """Remove the reasoning that opens a reply. `is_separate`: the server has moved it already."""
-    markers = list(_REASONING_MARKERS.items())
-    if tag := _REASONING_TAG.search(text):
-        markers.append((f"<{tag[1]}>", f"</{tag[1]}>"))
-    body = _ROLE.sub("", text)
-    for opening, closing in markers:
-        if body.startswith(opening):
-            rest = skip_blocks(body, opening, closing, prompt, is_cut=is_cut)
-            return text if rest == body else unwrap_answer(rest, prompt)
-    if (start := _ANSWER_START.match(body)) and start[1] not in prompt:
-        return unwrap_answer(body, prompt)
-    for opening, closing in markers:
-        if is_separate or opening in prompt or closing in prompt:
-            continue
-        if end := find_unopened_end(text, opening, closing):
-            return unwrap_answer(text[end:].lstrip(), prompt)
-    return text
-
-
-def skip_blocks(text: str, opening: str, closing: str, prompt: str, *, is_cut: bool) -> str:
-    """Return what follows the leading blocks. A marker may also be what the answer is about."""
-    is_subject = opening in prompt or closing in prompt
-    if is_subject and re.match(r"<thought|<reasoning|Here ", opening, re.IGNORECASE):
-        return text  # plain words, which a sender may ask for as a format
-    marker = re.escape(closing)
-    while text.startswith(opening):
-        begins_sentence = text.startswith(" ", len(opening))
-        end = re.search(f"(?<!`){marker}|{marker}(?!`)", text)
-        if not end:
-            is_prose = opening.endswith(":") or (begins_sentence and (is_subject or not is_cut))
-            return text if is_prose else ""
-        if is_subject and begins_sentence and text.startswith(" ", end.end()):
-            break
-        text = text[end.end() :].lstrip()
-    return text
-
-
-def find_unopened_end(text: str, opening: str, closing: str) -> int | None:
-    """Return where the answer begins if the chat template has put `opening` into the prompt."""
-    if closing not in text or closing.endswith(":"):
-        return None
-    # The marker ends a line or sentence, or touches a word. "Write </think> last" has none.
-    marker = re.escape(closing)
-    end = re.search(rf"(?m)(?:^|[.!?]) *{marker}|(?<=[^\s`\"'(*]){marker}|{marker}\n\n", text)
-    if not end:
-        return None
-    before = text[: end.start()]
-    is_code = before.count("```") % 2 or before.rpartition("\n")[2].count("`") % 2
-    return None if is_code or opening.removesuffix(">") in before else end.end()
-
-
-def unwrap_answer(text: str, prompt: str) -> str:
-    """Remove the markers that some reasoning models put around their answer."""
-    if element := _ANSWER_ELEMENT.fullmatch(text):
-        is_xml = element[2].lstrip().startswith("<") or "xml" in prompt.lower()
-        return text if is_xml or f"<{element[1]}>" in prompt else element[2].strip()
-    return _ANSWER_END.sub("", _ANSWER_START.sub("", text)).rstrip()
 
 
 # ---- responses ----------------------------------------------------------------------------------
@@ -325,13 +215,6 @@ def read_answer(body: object, prompt: str) -> Answer:
     return answer
 
 
-def count_cached(value: object, key: str = "") -> int:
-    """Add up the counts such as `cached_tokens`, `cache_read_input_tokens` and `cache_n`."""
-    if isinstance(value, dict):
-        return sum(count_cached(item, name) for name, item in value.items())
-    return value if isinstance(value, int) and "cache" in key and "miss" not in key else 0
-
-
 def join_text(content: object) -> str:
     """Return the text of a message's content: a string, null, or parts of several types."""
     match content:
@@ -342,37 +225,6 @@ def join_text(content: object) -> str:
         case dict() if content.get("type") in (None, "text", "output_text", "refusal"):
             return join_text(content.get("text") or content.get("refusal"))
     return ""
-
-
-# ---- token counts -------------------------------------------------------------------------------
-
-_REPETITION = re.compile(r"([^\x00-\x7f]{1,8}?)\1{3,}")  # a common phrase may be a single token
-_ENCODED = re.compile(r"[A-Za-z0-9+/]{40,}")
-# Tokenizers split text into such pieces first, and seldom have a token that spans two.
-_PIECE = re.compile(
-    r"[0-9]{1,3}"
-    r"|(?:[^\w\n]|_)?(?:"
-    r"[\u3400-\u9fff\uac00-\ud7af]{1,3}[\u3040-\u30ff]{0,3}"  # Chinese, Korean and Japanese
-    r"|[\u0e00-\u109f\u1780-\u17ff\u3040-\u30ff]{1,6}"  # other scripts without spaces
-    r"|[A-Za-z'\u00c0-\u0dff\u10a0-\u177f\u1800-\u1fff]{1,24})"
-    r"| ?[!-/:-@\[-`{-~\u2000-\u206f\u2500-\u259f]{1,128}[\r\n]*|\n\s*\n|\n|\S[\r\n]*"
-)
-
-
-def count_tokens_min(text: str) -> int:
-    """Estimate from below: current tokenizers need 1.2 to 3 times as many for most texts."""
-    text = _REPETITION.sub(lambda run: run[0][: len(run[0]) // 3], text)
-    pieces = len(_PIECE.findall(text))
-    for run in _ENCODED.findall(text):
-        if sum(map(str.isupper, run)) > len(run) / 3:  # base64 or DNA, which has no words
-            varied = re.sub(r"(.)\1{3,}", r"\1", run)
-            pieces += max(int(len(varied) / 2.5) - len(_PIECE.findall(run)), 0)
-    return int(pieces * 0.85)
-
-
-def is_context_size(tokens: int) -> bool:
-    """Ollama cuts a prompt to its context's size or to half of it, give or take a few tokens."""
-    return tokens > 200 and any((tokens + 1) % step < 16 for step in (250, 256))
 
 
 # ---- requests -----------------------------------------------------------------------------------
@@ -554,10 +406,6 @@ _PICTURE = re.compile(
     rb"(?P<png>\x89PNG\r\n)|(?P<jpeg>\xff\xd8\xff)|(?P<gif>GIF8[79]a)|(?P<webp>RIFF.{4}WEBP)",
     re.DOTALL,
 )
-_BYTE_ORDER_MARKS = {
-    (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "utf-32",
-    (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE): "utf-16",
-}
 
 
 @dataclass
@@ -615,22 +463,6 @@ class Message:
         return [f"(I cannot read `{name}`: {reason}.)" for name, reason in self.unread.items()]
 
 
-def decode_text(data: bytes) -> str | None:
-    """Return a file's text, or None if it is binary or in an unknown encoding."""
-    encodings = [name for marks, name in _BYTE_ORDER_MARKS.items() if data.startswith(marks)]
-    for name, high_bytes in (("utf-16-le", data[1::2]), ("utf-16-be", data[::2])):
-        if high_bytes.count(0) > 0.9 * len(high_bytes):  # Latin text without a byte order mark
-            encodings.append(name)
-    encodings.append("utf-8-sig")
-    if len(data.decode("ascii", errors="ignore")) > 0.8 * len(data):
-        encodings.append("cp1252")
-    for encoding in encodings:
-        with contextlib.suppress(UnicodeDecodeError):
-            text = data.decode(encoding)
-            return None if re.search(r"\A%PDF-|[\x00-\x06\x0e-\x19]", text) else text
-    return None
-
-
 def read_message(prompt: str) -> Message:
     sender = os.environ.get("CORRAL_SENDER", "") if os.environ.get("CORRAL_GROUP") else ""
     message = Message(prompt, sender)
@@ -648,29 +480,6 @@ def read_message(prompt: str) -> Message:
 
 # ---- the history --------------------------------------------------------------------------------
 
-_FILE = re.compile(r"^\[Attached file ([^\n`]+)\]\n.*?\n\[End of \1\]$", re.DOTALL | re.MULTILINE)
-_DROPPED = "[You can no longer see the rest of this message or its files. Do not guess.]"
-
-
-def find_files(history: list[Exchange]) -> dict[str, str]:
-    """Map the text of each file and each long message to what a note calls it."""
-    names: dict[str, str] = {}
-    for exchange in history:
-        user = exchange["user"]
-        files = {file[0]: f"the earlier file `{file[1]}`" for file in _FILE.finditer(user)}
-        if not files and (len(user) >= LONG_MESSAGE_CHARS or exchange.get("read") == "part"):
-            files[user] = "an earlier long message"
-        names |= files
-    return names
-
-
-def drop_files(exchange: Exchange) -> Exchange:
-    """Keep only the question and the answer."""
-    if not find_files([exchange]):
-        return exchange
-    caption = exchange["user"].partition("[Attached file ")[0][:CAPTION_MAX_CHARS].rstrip()
-    return exchange | {"user": f"{caption}\n\n{_DROPPED}", "read": "all"}
-
 
 def drop_skipped_files(history: list[Exchange], user: str, answer: Answer) -> None:
     """Ollama leaves out the oldest messages that do not fit, without an error."""
@@ -681,26 +490,6 @@ def drop_skipped_files(history: list[Exchange], user: str, answer: Answer) -> No
         tokens += count_tokens_min(old["user"]) + count_tokens_min(old["assistant"])
         if tokens > answer.input_tokens + answer.cached_tokens:
             history[index] = drop_files(old)
-
-
-def count_chars(history: list[Exchange]) -> int:
-    return sum(len(old["user"]) + len(old["assistant"]) for old in history)
-
-
-def trim(history: list[Exchange]) -> None:
-    """Limit all but the newest exchange. A file that cannot stay takes nothing with it."""
-    for index in reversed(range(len(history) - 1)):
-        if find_files([history[index]]) and count_chars(history[index:-1]) > HISTORY_MAX_CHARS:
-            history[index] = drop_files(history[index])
-    while count_chars(history[:-1]) > HISTORY_MAX_CHARS:
-        del history[0]
-
-
-def describe_loss(note: str, before: list[Exchange], after: list[Exchange]) -> list[str]:
-    """Return the note if a file has left the history. That happens once for each file."""
-    kept = find_files(after)
-    lost = [name for text, name in find_files(before).items() if text not in kept]
-    return [note.format(" and ".join(dict.fromkeys(lost)))] if lost else []
 
 
 def load(path: Path) -> list[Exchange] | None:
