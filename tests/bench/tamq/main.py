@@ -84,13 +84,10 @@ def throughput(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     rounds: list[dict[str, Any]] = []
     for number in range(1, asked.rounds + 1):
         puts = asked.operations // SHARES[1]
-        found: dict[str, Any] = {"persist-queue": {"1": peer("persist-queue", puts)}}
+        found: dict[str, Any] = {name: {"1": peer(name, puts)} for name in PEERS}
+        # The limits compare these two, so they run back to back.
         found["bare server"] = sends(BareStand(), asked.operations, CLIENTS)
-        # The limits compare TAMQ with litequeue, so that runs on both sides of it.
-        before = peer("litequeue", puts)
         found["TAMQ"] = sends(TamqStand(), asked.operations, CLIENTS)
-        after = peer("litequeue", puts)
-        found["litequeue"] = {"1": {key: (before[key] + after[key]) / 2 for key in before}}
         rounds.append(found)
         progress(
             f"round {number}: "

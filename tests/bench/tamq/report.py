@@ -5,11 +5,16 @@ from typing import Any
 
 from tests.bench.report import MIB, Bounds, judged, listed, show_bounds, show_disk
 
+RATIOS = ("throughput", "ratios")
+# The ratios to litequeue mostly measure the disk, so they have no limit.
 BOUNDS: Bounds = {
-    "1 client, of litequeue": (("throughput", "ratios", "1 of litequeue"), 0.4, 0.27, True),
+    "1 client, of bare server": ((*RATIOS, "1 of bare server"), 0.75, 0.75, True),
+    "8 clients, of bare server": ((*RATIOS, "8 of bare server"), 0.75, 0.75, True),
+    "64 clients, of bare server": ((*RATIOS, "64 of bare server"), 1.0, 1.0, True),
+    "1 client, of litequeue": ((*RATIOS, "1 of litequeue"), 0.4, None, True),
     "… p50, ms": (("throughput", "contenders", "TAMQ", "1", "p50_ms"), 1.0, None, False),
-    "8 clients, of litequeue": (("throughput", "ratios", "8 of litequeue"), 1.5, 1.0, True),
-    "64 clients, of litequeue": (("throughput", "ratios", "64 of litequeue"), 3.0, 1.6, True),
+    "8 clients, of litequeue": ((*RATIOS, "8 of litequeue"), 1.5, None, True),
+    "64 clients, of litequeue": ((*RATIOS, "64 of litequeue"), 3.0, None, True),
     "… p99, ms": (("throughput", "contenders", "TAMQ", "64", "p99_ms"), 15.0, None, False),
     "resident memory, MiB": (
         ("throughput", "contenders", "TAMQ", "64", "resident_mib"), 60.0, 60.0, False,

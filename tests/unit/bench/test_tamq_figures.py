@@ -82,6 +82,17 @@ def test_check_fails_past_a_limit(
     assert main.main(["--check"]) == 1
 
 
+@pytest.mark.parametrize(("clients", "limit"), [(1, 0.75), (8, 0.75), (64, 1.0)])
+def test_check_compares_with_the_bare_server_only(monkeypatch, clients, limit) -> None:
+    given = figures()
+    monkeypatch.setattr(main, "measure", lambda *_: given)
+    ratios = given["throughput"]["ratios"]
+    ratios |= {f"{clients} of litequeue": 0.01, f"{clients} of bare server": limit}
+    assert main.main(["--check"]) == 0
+    ratios[f"{clients} of bare server"] -= 0.01
+    assert main.main(["--check"]) == 1
+
+
 @pytest.mark.parametrize("wrong", [["--operations", "99"], ["--rounds", "0"], ["--nonsense"]])
 def test_wrong_options_are_refused(wrong: list[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
