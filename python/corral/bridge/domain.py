@@ -31,7 +31,6 @@ A control is `pending` again only once its call is known not to have been sent.
 """
 
 import random
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -267,6 +266,16 @@ class Limits:
         return self.agent_queue_capacity or self.global_queue_capacity
 
 
+@dataclass(slots=True)
+class _Occupancy:
+    """The open jobs in the queues of one kind, by room or agent."""
+
+    refusal: Reason
+    capacity: int
+    jobs: dict[str, int]
+    unprompted: dict[str, int] = field(default_factory=dict)
+
+
 class Queue:
     """Queue occupancy while one transaction's jobs are admitted, in order.
 
@@ -283,17 +292,14 @@ class Queue:
         spending: Spending | None = None,
         unprompted: Iterable[Sequence[str]] = (),
     ) -> None:
-        self._capacities = {
-            Reason.ROOM_QUEUE_FULL: limits.room_queue_capacity,
-            Reason.GLOBAL_QUEUE_FULL: limits.global_queue_capacity,
-            Reason.AGENT_QUEUE_FULL: limits.agent_jobs_max,
-        }
         self._spending = spending or Spending(limits.budgets)
-        self._open = {(Reason.GLOBAL_QUEUE_FULL, ""): total}
-        self._open |= {(Reason.ROOM_QUEUE_FULL, name): count for name, count in rooms.items()}
-        for name, count in (agents or {}).items():
-            self._open[Reason.AGENT_QUEUE_FULL, name] = count
-        self._unprompted = Counter(queue for job in unprompted for queue in _list_queues(*job))
+        self._rooms = _Occupancy(Reason.ROOM_QUEUE_FULL, limits.room_queue_capacity, dict(rooms))
+        self._all = _Occupancy(Reason.GLOBAL_QUEUE_FULL, limits.global_queue_capacity, {"": total})
+        self._agents = _Occupancy(
+            Reason.AGENT_QUEUE_FULL, limits.agent_jobs_max, dict(agents or {})
+        )
+        for room_id, ghost in unprompted:
+            self._count_unprompted(room_id, ghost)
 
     def admit(
         self,
@@ -305,23 +311,25 @@ class Queue:
         """Reserve a slot and charge a run, or return the first limit that forbids it."""
         if scope := self._spending.find_exhausted(accounts):
             return BUDGET_REASON_OF[scope]
-        rules, queues = RULES_OF[origin], _list_queues(room_id, ghost)
-        for queue in queues:
-            load = self._open.get(queue, 0), self._unprompted.get(queue, 0)
-            if not rules.fits(*load, self._capacities[queue[0]]):
-                return queue[0]
-        for queue in queues:
-            self._open[queue] = self._open.get(queue, 0) + 1
+        rules = RULES_OF[origin]
+        queues = self._list_queues(room_id, ghost)
+        for kind, name in queues:
+            if not rules.fits(kind.jobs.get(name, 0), kind.unprompted.get(name, 0), kind.capacity):
+                return kind.refusal
+        for kind, name in queues:
+            kind.jobs[name] = kind.jobs.get(name, 0) + 1
         if not rules.has_event:
-            self._unprompted.update(queues)
+            self._count_unprompted(room_id, ghost)
         self._spending.add_run(accounts)
         return None
 
+    def _count_unprompted(self, room_id: str, ghost: str) -> None:
+        for kind, name in self._list_queues(room_id, ghost):
+            kind.unprompted[name] = kind.unprompted.get(name, 0) + 1
 
-def _list_queues(room_id: str, ghost: str) -> tuple[tuple[Reason, str], ...]:
-    """The queues that a job counts in, each named by its refusal, in the order of their checks."""
-    room, agent = (Reason.ROOM_QUEUE_FULL, room_id), (Reason.AGENT_QUEUE_FULL, ghost)
-    return room, (Reason.GLOBAL_QUEUE_FULL, ""), agent
+    def _list_queues(self, room_id: str, ghost: str) -> tuple[tuple[_Occupancy, str], ...]:
+        """The queues that a job counts in, in the order of their checks."""
+        return (self._rooms, room_id), (self._all, ""), (self._agents, ghost)
 
 
 class Mergeable(Protocol):

@@ -89,6 +89,8 @@ class Mention:
 
     @property
     def prompt(self) -> str:
+        if not self.quote and not self.history:
+            return self.text
         return "\n\n".join([self.text, *filter(None, (self.quote, self.history))])
 
 

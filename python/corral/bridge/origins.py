@@ -43,9 +43,9 @@ class OriginRules:
 
     def fits(self, open_jobs: int, unprompted: int, capacity: int) -> bool:
         """Whether a queue takes another job. `unprompted` of its open jobs have no message."""
-        share = max(1, int(capacity * UNPROMPTED_SHARE))
-        if self.has_event:
-            return open_jobs - max(0, unprompted - share) < capacity
+        share = int(capacity * UNPROMPTED_SHARE) or 1
+        if self.has_event:  # unprompted jobs beyond their share take no place from messages
+            return open_jobs < capacity or open_jobs - (unprompted - share) < capacity
         if self.can_wait:
             return open_jobs < share
         return max(open_jobs - capacity, unprompted - share) < self.queue_headroom

@@ -21,12 +21,13 @@ logged, and neither is any content.
 
 import asyncio
 import contextlib
+import functools
 import hashlib
 import hmac
 import json
 import time
-from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeGuard
 from weakref import WeakValueDictionary
@@ -68,6 +69,10 @@ PROBE_TIMEOUT_S: Final = 5.0
 POWER_TIMEOUT_S: Final = 2.0  # in a transaction, which the homeserver waits for
 CONFLICT: Final = "CORRAL_TRANSACTION_CONFLICT"
 
+_MAY_POST_NOTICE: Final = frozenset({RoomNotice, Cancel, Edit})
+_WITH_REASON: Final = (Ignored, Refusal)
+_JSON_HEADERS: Final = {"Content-Type": "application/json; charset=utf-8"}
+
 _log = logs.get(__name__)
 
 
@@ -91,12 +96,21 @@ class _Refused(Exception):
         return web.json_response({"errcode": self.errcode, "error": self.error}, status=self.status)
 
 
+def _as_refusal(error: _Refused | BodyError) -> _Refused:
+    if isinstance(error, _Refused):
+        return error
+    errcode = "M_TOO_LARGE" if error.status == 413 else "M_UNKNOWN"
+    return _Refused(error.status, errcode, error.message)
+
+
 class Counts:
     """Intake metrics. No label names a room, user or transaction."""
 
     def __init__(self, metrics: Metrics) -> None:
         self.transactions = metrics.counter("transactions", "Transactions by result", ["result"])
         self.events = metrics.counter("events", "Events by classification", ["meaning"])
+        self.by_result = functools.cache(self.transactions.labels)
+        self.by_meaning = functools.cache(self.events.labels)
         self.seconds = metrics.histogram("intake_seconds", "Time to respond to a transaction")
         self.age = metrics.gauge(
             "last_transaction_age_seconds", "Seconds since the last accepted transaction"
@@ -173,11 +187,13 @@ class Intake:
         began_s = self._options.clock()
         try:
             response, result = await self._admit(request)
-        except Exception as error:
-            result = error.errcode.lower() if isinstance(error, _Refused) else "failed"
-            self._counts.transactions.labels(result).inc()
+        except (_Refused, BodyError) as error:
+            self._counts.by_result(_as_refusal(error).errcode.lower()).inc()
             raise
-        self._counts.transactions.labels(result).inc()
+        except Exception:
+            self._counts.by_result("failed").inc()
+            raise
+        self._counts.by_result(result).inc()
         now_s = self._options.clock()
         self._counts.seconds.observe(now_s - began_s)
         if response.status == 200:
@@ -189,7 +205,7 @@ class Intake:
         if not self._accepting():
             raise _Refused(503, "M_UNKNOWN", "this process is not accepting transactions")
         txn_id = _transaction_id(request.match_info["txn_id"])
-        async with self._read_body(request) as body, self._at_once:
+        async with self._bodies.read(request) as body, self._at_once:
             received = _parse_events(body)
             self._loops.observe(received, self._options.clock())
             readable, queued = await self._split(received)
@@ -208,7 +224,7 @@ class Intake:
         # Also on a replay: the process that committed it may have died before joining.
         if invitations := events.extract_invites(received, self._users):
             self._invited(invitations)
-        return web.json_response({}), _result_label(admitted)
+        return web.Response(body=b"{}", headers=_JSON_HEADERS), _result_label(admitted)
 
     async def _split(self, received: list[Any]) -> tuple[list[Any], list[Any]]:
         return (received, []) if self._encrypted is None else await self._encrypted.split(received)
@@ -248,24 +264,14 @@ class Intake:
         for answer in committed.answers:
             self._policy.refund(answer, self._options.clock())
             self._loops.refund(answer)
-        has_notice = (isinstance(item, RoomNotice | Cancel | Edit) for item in incoming.classified)
-        if committed.asides or any(has_notice):
+        if committed.asides or not _MAY_POST_NOTICE.isdisjoint(map(type, incoming.classified)):
             self._noticed()
-        meanings = Counter(
-            item.reason if isinstance(item, Ignored | Refusal) else type(item).__name__.lower()
-            for item in incoming.classified
-        )
+        meanings: defaultdict[str, int] = defaultdict(int)
+        for item in incoming.classified:
+            meaning = item.reason if isinstance(item, _WITH_REASON) else type(item).__name__.lower()
+            meanings[meaning] += 1
         for meaning, count in meanings.items():
-            self._counts.events.labels(meaning).inc(count)
-
-    @contextlib.asynccontextmanager
-    async def _read_body(self, request: web.Request) -> AsyncIterator[bytes]:
-        try:
-            async with self._bodies.read(request) as body:
-                yield body
-        except BodyError as error:
-            errcode = "M_TOO_LARGE" if error.status == 413 else "M_UNKNOWN"
-            raise _Refused(error.status, errcode, error.message) from None
+            self._counts.by_meaning(meaning).inc(count)
 
     def _authorize(self, request: web.Request) -> None:
         header = request.headers.get("Authorization")
@@ -295,7 +301,7 @@ class Intake:
         fresh = await self._select_undelivered(missed)
         if fresh:
             await self._admit_fresh("catch-up", fresh)
-            self._counts.transactions.labels("caught_up").inc()
+            self._counts.by_result("caught_up").inc()
         return len(fresh)
 
     async def admit_synced(self, received: Sequence[Any]) -> None:
@@ -332,7 +338,7 @@ class Intake:
 
     async def _handle_ping(self, request: web.Request) -> web.Response:
         self._authorize(request)
-        async with self._read_body(request):
+        async with self._bodies.read(request):
             return web.json_response({})
 
     async def _handle_user_query(self, request: web.Request) -> web.Response:
@@ -378,8 +384,8 @@ async def _handle_errors(
     """Turn every failure into an error response that shows no message content."""
     try:
         return await handler(request)
-    except _Refused as refused:
-        return refused.response()
+    except (_Refused, BodyError) as error:
+        return _as_refusal(error).response()
     except web.HTTPNotFound:
         return _Refused(404, "M_UNRECOGNIZED", "no such endpoint").response()
     except web.HTTPMethodNotAllowed:

@@ -51,7 +51,8 @@ _MESSAGE_TYPES: Final = (
     *_TEXT_TYPES, *quotes.FILE_TYPES, "m.location", "nic.custom.", "io.element.effect"
 )  # fmt: skip
 _TRACEPARENT: Final = re.compile(r"00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
-_ENCODER: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
+_DIGESTED_FIELDS: Final = ("event_id", "room_id", "sender", "type", "state_key", "content")
+_ENCODER: Final = json.JSONEncoder(check_circular=False, sort_keys=True, separators=(",", ":"))
 
 
 @dataclass(frozen=True)
@@ -132,10 +133,7 @@ def digest_events(events: Sequence[Any]) -> tuple[EventDigest, ...]:
 
 def _digest(event: Any, position: int) -> EventDigest:
     values = event if isinstance(event, dict) else {"malformed": event}
-    parts = [
-        _canonical(values.get(name))
-        for name in ("event_id", "room_id", "sender", "type", "state_key", "content")
-    ]
+    parts = map(_canonical, map(values.get, _DIGESTED_FIELDS))
     # An event without a usable id is identified by its position and content.
     value = digest("corral.bridge.event/1", *parts)
     redacted = "redacted_because" in as_dict(values.get("unsigned")) or (
@@ -209,11 +207,13 @@ def parse_message(event: Mapping[str, Any], position: int) -> Message:
     relation = as_dict(content.get("m.relates_to"))
     in_thread = relation.get("rel_type") == "m.thread"
     thread_root = as_id(relation.get("event_id")) if in_thread else None
-    reply_to = as_id(as_dict(relation.get("m.in_reply_to")).get("event_id"))
-    if thread_root is not None and relation.get("is_falling_back") is True:
-        reply_to = None  # only a fallback for clients without threads
     body = storable(str(content["body"]))
-    body = mentions.reply_text(content, body) if "m.in_reply_to" in relation else body
+    reply_to = None
+    if "m.in_reply_to" in relation:
+        body = mentions.reply_text(content, body)
+        # In a thread, it may be only a fallback for clients without threads.
+        if thread_root is None or relation.get("is_falling_back") is not True:
+            reply_to = as_id(as_dict(relation["m.in_reply_to"]).get("event_id"))
     body = quotes.add_location(body, content)
     source = event["event_id"], event["room_id"], event["sender"]
     return Message(*source, position, content, body, reply_to, thread_root)

@@ -74,12 +74,13 @@ class Batch:
     ) -> Facts:
         local = message.sender.partition(":")[2] == self.ghosts.server_name
         facts = Facts(event, message, text, mentioned, local, age_s(event, local=local))
-        is_command = commands.find_command(keywords.split_new(text)[1]) is not None
+        after_new = keywords.split_new(text)[1]
+        is_command = commands.find_command(after_new) is not None
         if mentioned is None or is_command or facts.names_agent_in_sentence:
             facts.room = await self.get_room(message.room_id)
         if mentioned is None and is_command:
             facts.usable = await self.list_usable_agents(message.room_id, message.sender)
-        if self._needs_links(facts):
+        if self._needs_links(facts, after_new):
             facts.links = await self.get_links(message.room_id)
         if mentioned is None and facts.links:
             facts.root_author = await self._read_root_author(facts)
@@ -88,8 +89,8 @@ class Batch:
             facts.is_contested = await self._has_other_writer(facts)
         return facts
 
-    def _needs_links(self, facts: Facts) -> bool:
-        message, text = facts.message, keywords.split_new(facts.text)[1]
+    def _needs_links(self, facts: Facts, text: str) -> bool:
+        message = facts.message
         if keywords.is_cancel_command(text) or keywords.is_stop(text):
             return True
         if keywords.is_interruption(text):

@@ -53,21 +53,17 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     if recipient.via is Via.FILE:
         return Request(facts.text, may_answer=False)
     is_new, text = keywords.split_new(facts.text)
-    if not is_new and _names_option(facts, recipient, text):
-        return Answer(text)
-    target = _choose_request(facts, recipient)
-    if target and _is_stop(facts, recipient, text, target):
-        return Stop(target)
-    is_addressed = recipient.via is not Via.QUESTION
-    if (
-        target
-        and target.ghost == recipient.ghost
-        and is_addressed
-        and keywords.is_interruption(text)
-    ):
-        return Request(
-            text, may_answer=False, starts_conversation=is_new, interrupts=target.request
-        )
+    if facts.open_requests:
+        if not is_new and _names_option(facts, recipient, text):
+            return Answer(text)
+        target = _choose_request(facts, recipient)
+        if _is_stop(facts, recipient, text, target):
+            return Stop(target)
+        is_addressed = target.ghost == recipient.ghost and recipient.via is not Via.QUESTION
+        if is_addressed and keywords.is_interruption(text):
+            return Request(
+                text, may_answer=False, starts_conversation=is_new, interrupts=target.request
+            )
     command = commands.find_command(text)
     if command and not command.for_agent:
         return Command(text, command)
@@ -84,7 +80,7 @@ def _names_option(facts: Facts, recipient: Recipient, text: str) -> bool:
     return any(approvals.names_choice(text, link.choices) for link in asking)
 
 
-def _choose_request(facts: Facts, recipient: Recipient) -> Link | None:
+def _choose_request(facts: Facts, recipient: Recipient) -> Link:
     """Return the sender's open request that the message refers to, or else their oldest."""
     anchors = {facts.message.reply_to, facts.message.thread_root} - {None}
 
@@ -92,7 +88,7 @@ def _choose_request(facts: Facts, recipient: Recipient) -> Link | None:
         is_anchor, is_in_thread = link.request in anchors, link.event_id in anchors
         return is_anchor, is_in_thread, link.ghost == recipient.ghost, link.asking
 
-    return max(facts.open_requests, key=rank, default=None)
+    return max(facts.open_requests, key=rank)
 
 
 def _is_stop(facts: Facts, recipient: Recipient, text: str, target: Link) -> bool:

@@ -5,9 +5,8 @@ room that keeps failing must not block all others: after a few attempts, intake 
 """
 
 import asyncio
-import copy
 import math
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -34,13 +33,13 @@ class Lookups:
         self.directory = directory
         self._client = client
         self._store = store
-        self._failures: Counter[tuple[str, str]] = Counter()
+        self._failures: defaultdict[tuple[str, str], int] = defaultdict(int)
         self._skipped: set[tuple[str, str]] = set()
 
     def for_transaction(self) -> "Lookups":
         """Return lookups that share the failure counts, and have not given up on any room."""
-        scoped = copy.copy(self)
-        scoped._skipped = set()
+        scoped = Lookups(self._client, self.directory, self._store)
+        scoped._failures = self._failures
         return scoped
 
     async def room(self, room_id: str) -> Room:

@@ -8,7 +8,7 @@ transaction was admitted in between. Plain jobs usually need one statement and n
 import asyncio
 import contextlib
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 SQL: Final = load_sql("corral.bridge", "sql/intake.sql")
 CONFLICTS_MAX: Final = 50  # write conflicts before giving up
+# Audit lines wait this long, so that the response, the claim and the next transaction start first.
+AUDIT_DELAY_S: Final = 0.001
 
 
 def _add_conditions(statement: str, *conditions: str) -> str:
@@ -55,10 +57,11 @@ class _Load:
     added: Counter[str] = field(default_factory=Counter)
 
     def add(self, plan: Plan) -> None:
-        rooms = [job.mention.room_id for job in plan.jobs if job.reason is None]
         self.admissions += 1
-        self.total += len(rooms)
-        self.added.update(rooms)
+        for job in plan.jobs:
+            if job.reason is None:
+                self.total += 1
+                self.added[job.mention.room_id] += 1
 
 
 class LedgerAdmission:
@@ -83,6 +86,7 @@ class LedgerAdmission:
         self._lock = asyncio.Lock()
         self._connection: asyncpg.Connection[asyncpg.Record] | None = None
         self._connected_at_s = 0.0
+        self._unlogged: deque[tuple[str, Plan, int, list[str]]] = deque()
 
     async def admit(self, incoming: Incoming) -> Admitted:
         """See `corral.bridge.incoming.Admission`."""
@@ -117,6 +121,8 @@ class LedgerAdmission:
                     if self._connection is None or self._connection.is_closed():
                         self._connection, self._load = await connect(self._target), None
                         self._connected_at_s = time.monotonic()
+                        if not self._target.pooled:
+                            await self._connection.execute(SQL["prefer_index_scans"])
                     yield self._connection
             except BaseException:
                 # The connection's state is unknown, so the next admission opens a new one.
@@ -127,6 +133,7 @@ class LedgerAdmission:
 
     async def close(self) -> None:
         async with self._lock:
+            self._log_commits()
             connection, self._connection = self._connection, None
             if connection is not None:
                 await close(connection)
@@ -258,8 +265,8 @@ class LedgerAdmission:
         crashpoint(crashpoints.INTAKE)
         if self._load is not None:
             self._load.add(plan)
-        # Defer logging, so that the homeserver gets its response first.
-        asyncio.get_running_loop().call_soon(_log_plan, incoming.txn_id, plan, epoch, redacted)
+        self._unlogged.append((incoming.txn_id, plan, epoch, redacted))
+        asyncio.get_running_loop().call_later(AUDIT_DELAY_S, self._log_commits)
         if plan.denied:
             crashpoint(crashpoints.DENIED)
         for job in plan.jobs:
@@ -278,6 +285,10 @@ class LedgerAdmission:
             answers=tuple(plan.answers),
             asides=len(plan.asides),
         )
+
+    def _log_commits(self) -> None:
+        while self._unlogged:
+            _log_plan(*self._unlogged.popleft())
 
     @staticmethod
     async def _write_redactions(

@@ -222,6 +222,8 @@ class _Planner:
             self._plan.delayed[job_id] = message.age_s
 
     def _asking_jobs(self, room_id: str) -> list[OpenJob]:
+        if not self._known.jobs:
+            return []
         place = State.AWAITING_INPUT, room_id, False
         return [job for job in self._known.jobs if (job.state, job.room_id, job.closing) == place]
 

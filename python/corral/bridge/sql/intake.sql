@@ -1,6 +1,12 @@
 -- Admission of a transaction. Each admission increments a counter from the value that `read_admission_state` saw.
 -- If another admission came in between, nothing is written and the caller reads again.
 
+-- name: prefer_index_scans
+-- For a session that caches its plans. A plan made for an empty table would go on reading all of it,
+-- and a bitmap scan revisits every job that has ended since the last vacuum.
+SET enable_seqscan = off;
+SET enable_bitmapscan = off;
+
 -- name: begin
 BEGIN;
 
@@ -13,25 +19,24 @@ ROLLBACK;
 -- name: read_admission_state
 -- $1 transaction id, $2 digests of mentions, $3 event ids, $4 rooms, $5 whether to return all of
 -- their open jobs, or only those that wait for an answer
+WITH queued AS (
+    SELECT coalesce(moved_to, room_id) AS room_id, ghost, origin FROM bridge_delegations
+     WHERE terminal_at IS NULL
+), rooms AS (
+    SELECT room_id, count(*) AS jobs FROM queued GROUP BY 1
+)
 SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
        (SELECT array_agg(mention) FROM bridge_seen WHERE mention = ANY ($2::bytea[])) AS seen,
        (SELECT array_agg(event_id) FROM bridge_processed_events
          WHERE event_id = ANY ($3::text[])
            AND processed_at > statement_timestamp() - interval '24 hours') AS processed,
        (SELECT admissions FROM bridge_intake) AS admissions,
-       (SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL) AS total,
-       (SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL
-         GROUP BY coalesce(moved_to, room_id) ORDER BY 1 DESC LIMIT 1) AS fullest,
-       (SELECT json_object_agg(room_id, queued) FROM (
-           SELECT coalesce(moved_to, room_id) AS room_id, count(*) AS queued FROM bridge_delegations
-            WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($4::text[]) GROUP BY 1
-       ) AS rooms) AS rooms,
-       (SELECT json_object_agg(ghost, queued) FROM (
-           SELECT ghost, count(*) AS queued FROM bridge_delegations
-            WHERE terminal_at IS NULL GROUP BY 1
-       ) AS agents) AS agents,
-       ARRAY(SELECT ARRAY[coalesce(moved_to, room_id), ghost] FROM bridge_delegations
-              WHERE terminal_at IS NULL AND origin <> 'message') AS unprompted,
+       (SELECT count(*) FROM queued) AS total,
+       (SELECT max(jobs) FROM rooms) AS fullest,
+       (SELECT json_object_agg(room_id, jobs) FROM rooms WHERE room_id = ANY ($4::text[])) AS rooms,
+       (SELECT json_object_agg(ghost, jobs)
+          FROM (SELECT ghost, count(*) AS jobs FROM queued GROUP BY 1) AS agents) AS agents,
+       ARRAY(SELECT ARRAY[room_id, ghost] FROM queued WHERE origin <> 'message') AS unprompted,
        (
            SELECT json_agg(json_build_object(
                'job_id', job_id, 'event_id', event_id, 'sender', sender,
@@ -132,7 +137,7 @@ NOT EXISTS (SELECT FROM bridge_appservice_transactions WHERE txn_id = $2::text);
 NOT EXISTS (SELECT FROM bridge_seen WHERE mention = ANY ($17::bytea[]))
 AND NOT EXISTS (SELECT FROM bridge_processed_events WHERE event_id = ANY ($8::text[]))
 AND NOT EXISTS (SELECT FROM bridge_delegations
-                 WHERE terminal_at IS NULL AND state = 'awaiting_input' AND sender = ANY ($11::text[]));
+                 WHERE state = 'awaiting_input' AND sender = ANY ($11::text[]));
 
 -- name: answered
 -- Mark mentions that became controls as seen, so that a redelivery does not turn them into jobs.

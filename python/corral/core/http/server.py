@@ -70,16 +70,11 @@ class BodyReader:
             self._release(upload)
 
     async def _receive(self, request: web.BaseRequest, upload: _Upload) -> bytes:
-        clock = asyncio.get_running_loop().time
-        started = clock()
         try:
-            async with upload.deadline:
-                async for chunk in request.content.iter_any():
-                    if upload.evicted or upload.deadline.expired():
-                        raise TimeoutError
-                    self._store(upload, chunk)
-                    earned = started + upload.size / UPLOAD_MIN_BYTES_PER_S
-                    upload.deadline.reschedule(min(clock(), earned) + self._timeout_s)
+            if request.content.is_eof():  # all of it has arrived, so it needs no timer
+                self._store(upload, request.content.read_nowait())
+            if not request.content.at_eof():
+                await self._wait_for_chunks(request.content, upload)
         except TimeoutError:
             if not upload.evicted:
                 raise BodyError(408, f"request body timed out ({self._timeout_s:g} s)") from None
@@ -91,6 +86,17 @@ class BodyReader:
         body = b"".join(upload.chunks)
         upload.chunks.clear()
         return body
+
+    async def _wait_for_chunks(self, content: StreamReader, upload: _Upload) -> None:
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        async with upload.deadline:
+            async for chunk in content.iter_any():
+                if upload.evicted or upload.deadline.expired():
+                    raise TimeoutError
+                self._store(upload, chunk)
+                earned = started + upload.size / UPLOAD_MIN_BYTES_PER_S
+                upload.deadline.reschedule(min(clock(), earned) + self._timeout_s)
 
     def _store(self, upload: _Upload, chunk: bytes) -> None:
         upload.check_size(upload.size + len(chunk))

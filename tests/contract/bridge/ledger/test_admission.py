@@ -419,3 +419,24 @@ async def test_a_redelivered_stop_word_does_not_cancel_the_next_request(admissio
         stop = Cancel("$stop", ROOM, ALICE, target, 0, ghost=mention("a").ghost)
         await admission.admit(incoming(target, stop))
     assert [row[2] for row in await rows(sql)] == ["canceled", None]
+
+
+async def test_admitting_a_plain_mention_reads_no_other_job(target: Target, sql: Any) -> None:
+    """The statement's plan is made while the tables are nearly empty."""
+    count_reads = (
+        "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_xact_user_tables"
+        " WHERE relname IN ('bridge_delegations', 'bridge_seen')"
+    )
+    admission = LedgerAdmission(target, Limits())
+    try:
+        for number in range(12):
+            await admission.admit(incoming(str(number), mention(f"a{number}")))
+            if number == 0:
+                await sql.execute("ANALYZE bridge_delegations, bridge_seen")
+        session = admission._connection
+        async with session.transaction():
+            before = await session.fetchval(count_reads)
+            assert await admission.admit(incoming("last", mention("b"))) == Committed(accepted=1)
+            assert await session.fetchval(count_reads) == before
+    finally:
+        await admission.close()
