@@ -111,7 +111,8 @@ class Spending:
                 usage = self.usage[account]
                 usage.runs += row["runs"]
                 usage.run_time_s += row["run_time_s"]
-                usage.cost = round(usage.cost + row["cost"], 6)
+                if row["cost"]:
+                    usage.cost = round(usage.cost + row["cost"], 6)
 
     def get_budget(self, account: Account) -> Budget:
         scope, name = account

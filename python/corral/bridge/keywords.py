@@ -3,7 +3,15 @@
 import re
 from typing import Final
 
-from corral.core.wire.decisions import ALWAYS, ASSENTS, NO, YES, split_answer, split_words
+from corral.core.wire.decisions import (
+    ALWAYS,
+    ASSENTS,
+    COURTESIES,
+    NO,
+    YES,
+    split_answer,
+    split_words,
+)
 
 CANCEL_PATTERN: Final = r"!(?:cancel|stop)(?![\w-])"
 
@@ -25,6 +33,9 @@ _EXPLICIT_YES: Final = YES - _ACKNOWLEDGEMENTS
 _DECISIONS: Final = YES | NO | {ALWAYS}
 _STOP: Final = frozenset({"stop", "cancel", "abort"})
 _STOP_WHILE_ASKING: Final = frozenset({"stop"})
+_ALL_WORDS: Final = _DECISIONS.union(
+    _STOP, _ACKNOWLEDGEMENTS, _ENCOURAGEMENTS, _ASSENTS, _FILLERS, COURTESIES, {"thank"}
+)
 _LENGTH_MAX: Final = 100
 
 
@@ -113,10 +124,16 @@ def reaction_answer(key: object) -> str | None:
     )
 
 
+def _begins_with_other_word(text: str) -> bool:
+    """Most messages do, and need not be split."""
+    first = text.partition(" ")[0].casefold()
+    return first.isalpha() and first not in _ALL_WORDS
+
+
 def _consists_of(
     text: str, vocabulary: frozenset[str], ignored: frozenset[str] = frozenset()
 ) -> bool:
-    if len(text) > _LENGTH_MAX:
+    if len(text) > _LENGTH_MAX or _begins_with_other_word(text):
         return False
     words = set(split_answer(text)[0]).difference(_FILLERS, ignored)
     return bool(words) and words <= vocabulary

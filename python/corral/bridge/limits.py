@@ -44,8 +44,9 @@ class Bucket:
 
     def refill(self, now_s: float) -> None:
         """Add tokens for the elapsed time. A clock that goes back changes nothing."""
-        gone_s = max(0.0, now_s - self.at_s)
-        self.tokens = min(self.rate.burst, self.tokens + gone_s * self.rate.per_minute / 60)
+        if now_s > self.at_s:
+            self.tokens += (now_s - self.at_s) * self.rate.per_minute / 60
+        self.tokens = min(self.rate.burst, self.tokens)
         self.at_s = now_s
 
     @property
@@ -236,11 +237,15 @@ class Policy:
             if bucket := buckets.get_bucket(key, now_s):
                 bucket.tokens += 1
 
-    def judge_mention(self, mention: Mention, now_s: float) -> Classified:
+    def judge_mention(
+        self, mention: Mention, now_s: float, *, has_access: bool = False
+    ) -> Classified:
+        """`has_access`: the caller has just passed `access_refusal`."""
         key = (mention.event_id, mention.ghost, mention.sender)
         verdict = self._verdicts.get(key)
         if verdict is None:
-            verdict = self._check_access(mention, now_s) or self._take_tokens(mention, now_s)
+            refusal = None if has_access else self._check_access(mention, now_s)
+            verdict = refusal or self._take_tokens(mention, now_s)
             self._verdicts[key] = verdict
             if len(self._verdicts) > self.keys_max:
                 self._verdicts.popitem(last=False)
@@ -258,14 +263,13 @@ class Policy:
 
     def _take_tokens(self, mention: Mention, now_s: float) -> str:
         """Take a token from both buckets and return "", or take none and return the reason."""
-        buckets = (
-            (self._by_sender.get_bucket(mention.sender, now_s), Reason.SENDER_RATE_LIMITED),
-            (self._by_room.get_bucket(mention.room_id, now_s), Reason.ROOM_RATE_LIMITED),
-        )
-        for bucket, reason in buckets:
-            if bucket is not None and not bucket.has_token:
-                return reason
-        for bucket, _ in buckets:
+        sender = self._by_sender.get_bucket(mention.sender, now_s)
+        room = self._by_room.get_bucket(mention.room_id, now_s)
+        if sender is not None and not sender.has_token:
+            return Reason.SENDER_RATE_LIMITED
+        if room is not None and not room.has_token:
+            return Reason.ROOM_RATE_LIMITED
+        for bucket in (sender, room):
             if bucket is not None:
                 bucket.take()
         return ""

@@ -43,3 +43,11 @@ def test_a_reaction_answers_like_the_same_sign_in_a_message():
 @pytest.mark.parametrize("text", ["no; use ls", "No\N{EM DASH}use ls"])
 def test_punctuation_ends_the_first_word(text):
     assert decisions.split_words(text) == ["no", "use", "ls"]
+
+
+@pytest.mark.parametrize("opening", ["Thank you", "PLEASE", "thanks,", "now", "**", ""])
+def test_a_courtesy_or_filler_may_come_first(opening):
+    assert keywords.is_stop(f"{opening} abort")
+    assert keywords.is_decision(f"{opening} go ahead yes")
+    assert keywords.is_vague_yes(f"{opening} lgtm")
+    assert not keywords.is_stop(f"{opening} never stop")

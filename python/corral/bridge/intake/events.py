@@ -128,7 +128,7 @@ def extract_invites(events: Sequence[Any], users: Users) -> list[Invite]:
 
 def digest_events(events: Sequence[Any]) -> tuple[EventDigest, ...]:
     """Digest each event without `unsigned` and timestamps, which change between retries."""
-    return tuple(_digest(event, position) for position, event in enumerate(events))
+    return tuple(map(_digest, events, range(len(events))))
 
 
 def _digest(event: Any, position: int) -> EventDigest:

@@ -53,7 +53,7 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     if recipient.via is Via.FILE:
         return Request(facts.text, may_answer=False)
     is_new, text = keywords.split_new(facts.text)
-    if facts.open_requests:
+    if facts.links and facts.open_requests:
         if not is_new and _names_option(facts, recipient, text):
             return Answer(text)
         target = _choose_request(facts, recipient)

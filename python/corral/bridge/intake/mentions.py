@@ -82,7 +82,9 @@ def find(content: Mapping[str, Any], body: str, ghosts: Ghosts) -> Mentioned:
     users = tuple(dict.fromkeys([user for user in named if user in ghosts.by_user]))
     if not users:
         return Mentioned((), body.strip())
-    labels = tuple(dict.fromkeys([label.strip() for user, label in pills if user in users]))
+    labels: tuple[str, ...] = ()
+    if pills:
+        labels = tuple(dict.fromkeys([label.strip() for user, label in pills if user in users]))
     names = tuple(ghosts.names.get(ghosts.by_user[user], "") for user in users)
     return Mentioned(users, _strip_mentions(body, users, labels[:LABELS_MAX], names))
 
@@ -275,7 +277,7 @@ def _strip_mentions(
 ) -> str:
     """Remove mentions at the start and end. One inside a sentence is part of that sentence."""
 
-    def shortened(link: re.Match[str]) -> str:
+    def shortened(link: "re.Match[str]") -> str:
         user = _user_of(link[2])
         return user.partition(":")[0] if user and user in users else link[0]
 

@@ -102,12 +102,12 @@ def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
 async def _compose_within_limits(
     batch: Batch, facts: Facts, recipient: Recipient, intent: Command | Answer | Request
 ) -> Classified:
-    """Return the request, unless it is over a limit. Only then is the room's history read."""
+    """Return an authorised request, unless it is over a limit. Only then is the history read."""
     prompt = await prompts.compose_prompt(batch, facts, recipient, intent)
     if prompt is None:
         return Ignored(facts.message.event_id, "no_mention", facts.message.position)
     request = prompt.request
-    verdict = batch.policy.judge_mention(request, batch.now_s)
+    verdict = batch.policy.judge_mention(request, batch.now_s, has_access=True)
     if request.attachments and (reason := batch.rules.refusal(request.attachments)):
         return Refusal(request, reason)
     if verdict is request:

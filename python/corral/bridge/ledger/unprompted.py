@@ -3,8 +3,9 @@
 They share the queue limits, the deduplication keys and the worker with messages.
 """
 
+import contextlib
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -14,11 +15,13 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Limits, Origin, Queue, Reason, storable
 from corral.bridge.incoming import Attachment, pack_attachments
 from corral.bridge.ledger import budgets
+from corral.bridge.ledger.database import Ledger
 from corral.bridge.origins import RULES_OF
 from corral.core import logs
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/unprompted.sql")
+_BEGIN_LOCKED: Final = "\n".join([SQL["begin"], SQL["lock_intake"], SQL["reuse_plans"]])
 
 _log = logs.get("bridge.audit")
 
@@ -89,12 +92,22 @@ async def lock_intake(connection: Connection) -> None:
     await connection.execute(SQL["lock_intake"])
 
 
+@contextlib.asynccontextmanager
+async def open_locked(ledger: Ledger) -> AsyncIterator[Connection]:
+    """Begin a transaction and take the admission lock in one round trip. An error rolls it back."""
+    async with ledger.connection() as connection:
+        await connection.execute(_BEGIN_LOCKED)
+        yield connection
+        await connection.execute(SQL["commit"])
+
+
 async def admit(
     connection: Connection,
     jobs: Sequence[UnpromptedJob],
     limits: Limits,
     *,
     post_refusals: bool = False,
+    has_lock: bool = False,
 ) -> list[Verdict]:
     """Admit the jobs in order. Call `log_verdicts` after the commit.
 
@@ -103,7 +116,8 @@ async def admit(
     """
     if not connection.is_in_transaction():
         raise ValueError("admit needs an open transaction")
-    await lock_intake(connection)
+    if not has_lock:
+        await lock_intake(connection)
     keys = [job.seen_key for job in jobs]
     load = await connection.fetchrow(SQL["read_load"], keys, [job.room_id for job in jobs])
     spending = None
@@ -126,9 +140,8 @@ async def admit(
         verdicts.append(Verdict(job, stored, refusal))
     if rows := [_build_row(verdict) for verdict in verdicts if verdict.stored]:
         await connection.execute(SQL["insert"], *zip(*rows, strict=True))
-    await budgets.limit_notices(
-        connection, _list_over_budget(verdicts), limits.budgets, unprompted=True
-    )
+    if over_budget := _list_over_budget(verdicts):
+        await budgets.limit_notices(connection, over_budget, limits.budgets, unprompted=True)
     return verdicts
 
 

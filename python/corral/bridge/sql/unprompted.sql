@@ -1,17 +1,31 @@
 -- Admission of jobs that no Matrix event started.
 
+-- name: begin
+BEGIN;
+
+-- name: commit
+COMMIT;
+
 -- name: lock_intake
 -- Other admissions wait until the transaction ends. The new count makes them read the ledger again.
 UPDATE bridge_intake SET admissions = admissions + 1;
 
+-- name: reuse_plans
+-- Planning takes longer than these statements run. `prefer_index_scans` explains the choice of
+-- scans. A disabled scan's cost would start the JIT compiler.
+SET LOCAL plan_cache_mode = force_generic_plan;
+SET LOCAL enable_seqscan = off;
+SET LOCAL enable_bitmapscan = off;
+SET LOCAL jit = off;
+
 -- name: read_load
 -- $1 deduplication keys, $2 rooms
 SELECT ARRAY(SELECT mention FROM bridge_seen WHERE mention = ANY ($1::bytea[])) AS seen,
-       ARRAY(SELECT ghost FROM bridge_delegations WHERE terminal_at IS NULL) AS agents,
-       ARRAY(SELECT ARRAY[coalesce(moved_to, room_id), ghost] FROM bridge_delegations
-              WHERE terminal_at IS NULL AND origin <> 'message') AS unprompted,
-       ARRAY(SELECT coalesce(moved_to, room_id) FROM bridge_delegations
-              WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])) AS rooms;
+       coalesce(array_agg(ghost), '{}') AS agents,
+       coalesce(array_agg(ARRAY[room, ghost]) FILTER (WHERE origin <> 'message'), '{}') AS unprompted,
+       coalesce(array_agg(room) FILTER (WHERE room = ANY ($2::text[])), '{}') AS rooms
+  FROM (SELECT coalesce(moved_to, room_id) AS room, ghost, origin FROM bridge_delegations
+         WHERE terminal_at IS NULL) AS queued;
 
 -- name: insert
 -- Arrays of the jobs, in order. A job that has a reason is stored as denied, with a pending notice.

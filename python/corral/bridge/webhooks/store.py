@@ -48,8 +48,7 @@ async def store_delivery(
         return Receipt(Result.SKIPPED)
     fingerprint = delivery.fingerprint if delivery.deduplicate_s else None
     window = timedelta(seconds=delivery.deduplicate_s)
-    async with ledger.connection() as connection, connection.transaction():
-        await unprompted.lock_intake(connection)
+    async with unprompted.open_locked(ledger) as connection:
         copies = await connection.fetch(
             SQL["find_copies"], hook.name, delivery.delivery_id, fingerprint
         )
@@ -58,7 +57,7 @@ async def store_delivery(
         earlier = [copy["job_id"] for copy in copies]
         is_same_id = any(copy["delivery_id"] == delivery.delivery_id for copy in copies)
         job = _build_job(hook, delivery, room_id, min(earlier) if is_same_id else None)
-        [verdict] = await unprompted.admit(connection, [job], limits)
+        [verdict] = await unprompted.admit(connection, [job], limits, has_lock=True)
         over_budget = verdict.refusal in BUDGET_REASONS
         if verdict.stored:
             if earlier:
