@@ -14,7 +14,7 @@ After any failure both reconnect with backoff.
 import asyncio
 import contextlib
 import importlib.resources
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -125,21 +125,25 @@ class Relay:
         check_at_s = loop.time() + ROLLBACK_CHECK_S
         while True:
             while taken := await self._gateway.take_deliveries(agent, BATCH):
-                for delivery in taken:
-                    entry_id = await inbox.add(delivery)
-                    crashpoint(crashpoints.ADDED)
-                    await self._gateway.mark_published(delivery, entry_id)
-                    inbox.schedule_key_deletion(delivery.entry_key)
-                    self._record_success("publish")
+                await self._publish_deliveries(inbox, taken)
             await inbox.delete_scheduled_keys()
             self._record_success("publish")
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(check_at_s):
-                    await self._gateway.wait_for_delivery(agent)
-            # A change to any agent's task ends the wait, so waking must not postpone the check.
+                    taken = await self._gateway.wait_for_delivery(agent)
+            # A delivery for any agent ends the wait, so waking must not postpone the check.
             if loop.time() >= check_at_s:
                 await inbox.check_no_rollback()
                 check_at_s = loop.time() + ROLLBACK_CHECK_S
+            await self._publish_deliveries(inbox, taken)
+
+    async def _publish_deliveries(self, inbox: "Inbox", taken: Sequence[Delivery]) -> None:
+        for delivery in taken:
+            entry_id = await inbox.add(delivery)
+            crashpoint(crashpoints.ADDED)
+            await self._gateway.mark_published(delivery, entry_id)
+            inbox.schedule_key_deletion(delivery.entry_key)
+            self._record_success("publish")
 
     async def _read(self, client: "redis.asyncio.Redis") -> NoReturn:
         """Create the group only if it is missing: a full Redis refuses XGROUP CREATE."""

@@ -156,9 +156,9 @@ class Server:
                 del body  # the call has its own copy of the upload
                 envelope.params.clear()
                 if call.send is not None:
-                    task_id = (
-                        await self._gateway.send(caller, _message_from_request(request, call))
-                    ).task_id
+                    task_id = await self._gateway.accept_message(
+                        caller, _message_from_request(request, call)
+                    )
                     call = replace(call, send=None, task_id=task_id)
             response = await self._respond(request, caller, call)
         except BodyError as error:

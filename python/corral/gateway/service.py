@@ -50,6 +50,7 @@ class Gateway:
         self._reader = SqliteReader(path)
         self._watchers: defaultdict[str, set[asyncio.Event]] = defaultdict(set)
         self._work: defaultdict[str, asyncio.Event] = defaultdict(_set_event)
+        self._handoffs: dict[str, list[Delivery]] = {}  # by agent, while its publisher waits
 
     async def __aenter__(self) -> Self:
         await self._writer.open()
@@ -69,13 +70,16 @@ class Gateway:
 
     async def send(self, caller: Caller, message: Send) -> Task:
         """Accept a message and return its task."""
+        return await self.get(caller, await self.accept_message(caller, message))
+
+    async def accept_message(self, caller: Caller, message: Send) -> str:
+        """Accept a message and return its task's id."""
         now_ms = self.clock.wall_ms()
 
         def write(conn: sqlite3.Connection) -> str:
             return store.send(conn, caller, message, self.limits, now_ms)
 
-        task_id = await self._commit(write, crashpoints.SENT)
-        return await self.get(caller, task_id)
+        return await self._commit(write, crashpoints.SENT, recipient=caller.agent)
 
     async def get(self, caller: Caller, task_id: str) -> Task:
         return await store.get_task(self._reader, caller, task_id)
@@ -158,10 +162,19 @@ class Gateway:
 
     # ---- the agent's side ----------------------------------------------------------------
 
-    async def wait_for_delivery(self, agent: str) -> None:
-        """Wait until there may be a delivery for the agent."""
-        await self._work[agent].wait()
+    async def wait_for_delivery(self, agent: str) -> Sequence[Delivery]:
+        """Wait until there may be a delivery for the agent. Return any that is already taken.
+
+        One that is committed after the wait has ended is left to `take_deliveries`.
+        """
+        handoff: list[Delivery] = []
+        self._handoffs[agent] = handoff
+        try:
+            await self._work[agent].wait()
+        finally:
+            self._handoffs.pop(agent, None)
         self._work[agent].clear()
+        return tuple(handoff)
 
     async def take_deliveries(self, agent: str, count: int) -> Sequence[Delivery]:
         """Return the next deliveries in order. Each is repeated until marked as published."""
@@ -236,6 +249,8 @@ class Gateway:
                 lambda conn: expiry.sweep(conn, self.limits, self.clock.wall_ms())
             )
             crashpoint(crashpoints.SWEPT)
+            if done.ended:
+                self._wake_publishers()
             for task_id in done.ended:
                 self._notify_change(task_id)
             total += done
@@ -254,23 +269,43 @@ class Gateway:
     # ---- commits -------------------------------------------------------------------------
 
     async def _commit(
-        self, write: Callable[[sqlite3.Connection], T], point: str, task_id: str | None = None
+        self,
+        write: Callable[[sqlite3.Connection], T],
+        point: str,
+        task_id: str | None = None,
+        *,
+        recipient: str = "",
     ) -> T:
         """Commit, then wake the followers of `task_id` (default: the id that `write` returns).
 
-        Both steps complete even if the caller is cancelled.
+        Both steps complete even if the caller is cancelled. If the publisher of the agent
+        `recipient` is waiting, the same commit takes its next delivery.
         """
+        handoff = self._handoffs.pop(recipient, None)
+
+        def write_and_take(conn: sqlite3.Connection) -> tuple[T, list[Delivery], bool]:
+            answer = write(conn)
+            taken = []
+            if handoff is not None:
+                taken = store.take_deliveries(conn, recipient, 1, self.limits.inbox_max_bytes)
+            return answer, taken, store.has_deliveries(conn)
 
         async def commit_and_notify() -> T:
-            answer = await self._writer.submit(write)
+            answer, taken, has_deliveries = await self._writer.submit(write_and_take)
             crashpoint(point)
+            if handoff is not None:
+                handoff.extend(taken)
+            if has_deliveries:
+                self._wake_publishers()
             self._notify_change(task_id if task_id is not None else str(answer))
             return answer
 
         return await asyncio.shield(commit_and_notify())
 
-    def _notify_change(self, task_id: str) -> None:
+    def _wake_publishers(self) -> None:
         for work in self._work.values():
             work.set()
+
+    def _notify_change(self, task_id: str) -> None:
         for watcher in self._watchers.get(task_id, ()):
             watcher.set()

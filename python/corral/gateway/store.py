@@ -206,6 +206,11 @@ def end_task(
 # ---- publishing and agent replies -------------------------------------------------------------
 
 
+def has_deliveries(conn: sqlite3.Connection) -> bool:
+    """Whether any agent has a delivery that is not marked as published."""
+    return _fetch_one(conn, "any_delivery", {}) is not None
+
+
 def take_deliveries(
     conn: sqlite3.Connection, agent: str, count: int, inbox_max_bytes: int = domain.INBOX_MAX_BYTES
 ) -> list[Delivery]:

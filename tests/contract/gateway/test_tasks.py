@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import hmac
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,7 @@ import pytest
 from corral.core.errors import GuardError, StorageError
 from corral.core.system import sockets
 from corral.core.wire.a2a import IDEMPOTENT_URI
-from corral.gateway.domain import Limits, Send, State, Task
+from corral.gateway.domain import Delivery, Limits, Send, State, Task
 from corral.gateway.errors import TaskNotCancelableError
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
@@ -53,6 +53,32 @@ async def test_messages_are_passed_on_in_order_and_once(alone: Gateway) -> None:
         with pytest.raises(GuardError):
             await alone.mark_published(one)
     assert [one.text for one in await alone.take_deliveries("scout", 9)] == ["3", "4"]
+
+
+async def start_waiting(gateway: Gateway) -> asyncio.Task[Sequence[Delivery]]:
+    await gateway.wait_for_delivery("scout")  # the first wait ends at once
+    waiting = asyncio.create_task(gateway.wait_for_delivery("scout"))
+    await asyncio.sleep(0)
+    return waiting
+
+
+@pytest.mark.suite("quick")
+async def test_message_handed_to_a_waiting_publisher_is_possibly_sent(alone: Gateway) -> None:
+    waiting = await start_waiting(alone)
+    task = await alone.send(ANN, Send("m", "x"))
+    assert [one.text for one in await waiting] == ["x"]
+    await alone.cancel(ANN, task.task_id)
+    assert [one.kind for one in await alone.take_deliveries("scout", 9)] == ["message", "cancel"]
+
+
+@pytest.mark.suite("quick")
+async def test_message_stored_as_a_wait_ends_is_passed_on_once(alone: Gateway) -> None:
+    waiting = await start_waiting(alone)
+    asyncio.get_running_loop().call_soon(waiting.cancel)
+    await alone.send(ANN, Send("m", "x"))
+    [message] = await alone.take_deliveries("scout", 9)
+    await alone.mark_published(message)
+    assert await alone.wait_for_delivery("scout") == ()
 
 
 @pytest.mark.suite("quick")

@@ -128,6 +128,9 @@ DELETE FROM answers WHERE agent = :agent AND outbox_id = :outbox_id;
 -- name: delete_delivery
 DELETE FROM deliveries WHERE id = :delivery;
 
+-- name: any_delivery
+SELECT id FROM deliveries LIMIT 1;
+
 -- name: take_delivery
 UPDATE deliveries SET taken = 1 WHERE id = :delivery;
 
