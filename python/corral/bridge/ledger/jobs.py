@@ -170,3 +170,4 @@ class Clocks:
     since_prepared_s: float | None
     since_task_s: float | None
     since_reply_s: float | None
+    cancel_pending: bool = False  # read with the deadlines, because it also stops a call

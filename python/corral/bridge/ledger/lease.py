@@ -1,10 +1,11 @@
 """A leased job, and the fenced transitions that change it. Their SQL is in sql/jobs.sql."""
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from corral.bridge import approvals, ids
 from corral.bridge.connection import Connection
@@ -25,6 +26,7 @@ from corral.core.backoff import Backoff
 
 T = TypeVar("T")
 Write = Callable[[Connection], Awaitable[None]]  # gets a connection with an open transaction
+FRESH_RESULT_S: Final = 0.1
 
 
 def continuation_end(
@@ -60,6 +62,7 @@ class LeasedJob:
         self._timeout_s = patience_s
         self._on_change = changed
         self._due_at_claim = self.job.due_at
+        self._result_at_s = -math.inf  # monotonic time just before we stored the result
 
     # ---- the lease
 
@@ -157,7 +160,9 @@ class LeasedJob:
     ) -> None:
         outcome = TERMINAL_STATE_OF[reason].value, reason.value
         details = text, files, context_id, code and error_code(code), task_id
+        started_s = time.monotonic()
         await self.commit(*together, ("result", *outcome, *details), also=also)
+        self._result_at_s = started_s
 
     async def replace_result(self, reason: Reason, code: str) -> None:
         state = TERMINAL_STATE_OF[reason]
@@ -238,6 +243,13 @@ class LeasedJob:
 
     async def read_clocks(self) -> Clocks:
         return Clocks(**await self._retry_read(self._ledger.fetchrow, "clocks"))
+
+    async def read_age_s(self) -> float:
+        """Seconds since admission. A result that was just stored has the database's time."""
+        since_result_s = time.monotonic() - self._result_at_s
+        if since_result_s < FRESH_RESULT_S:
+            return self.job.took_s + since_result_s
+        return (await self.read_clocks()).since_created_s
 
     async def has_other_question(self) -> bool:
         return bool(await self._retry_read(self._ledger.fetchval, "has_other_question"))

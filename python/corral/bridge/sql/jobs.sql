@@ -466,11 +466,14 @@ SELECT c.context_id,
  WHERE d.job_id = $1;
 
 -- name: clocks
--- Seconds until each deadline (negative once it has passed) and since each step.
+-- Seconds until each deadline (negative once it has passed) and since each step, and whether a
+-- cancellation waits.
 SELECT extract(epoch FROM deadline_at - statement_timestamp())::float8 AS task_s,
        extract(epoch FROM input_deadline_at - statement_timestamp())::float8 AS input_s,
        extract(epoch FROM statement_timestamp() - created_at)::float8 AS since_created_s,
        extract(epoch FROM statement_timestamp() - prepared_at)::float8 AS since_prepared_s,
        extract(epoch FROM statement_timestamp() - task_known_at)::float8 AS since_task_s,
-       extract(epoch FROM statement_timestamp() - reply_pending_at)::float8 AS since_reply_s
+       extract(epoch FROM statement_timestamp() - reply_pending_at)::float8 AS since_reply_s,
+       EXISTS (SELECT FROM bridge_delegation_controls
+                WHERE job_id = $1 AND kind = 'cancel' AND state = 'pending') AS cancel_pending
   FROM bridge_delegations WHERE job_id = $1;

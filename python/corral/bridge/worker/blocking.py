@@ -6,7 +6,6 @@ import dataclasses
 from typing import Final
 
 from corral.bridge import ports
-from corral.bridge.domain import ControlKind, ControlState
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.placeholder import send_placeholder
 from corral.bridge.worker.send_event import Undeliverable
@@ -29,8 +28,7 @@ async def call_agent(run: JobRun, submission: ports.Submission) -> ports.SendRes
         waited_s = BLOCKING_AFTER_S
         while not call.done():
             run.lease.wake.clear()
-            cancels = await run.lease.read_controls(ControlKind.CANCEL)
-            if any(cancel.state is ControlState.PENDING for cancel in cancels) and not call.done():
+            if (await run.lease.read_clocks()).cancel_pending and not call.done():
                 return ports.PossiblySent(CANCELED_CODE)
             if waited_s >= run.policy.placeholder_after_s and not call.done():
                 with contextlib.suppress(Undeliverable):

@@ -68,7 +68,7 @@ async def post_message(
     A temporary failure releases the job (`Released`), or is `Undeliverable` without `required`.
     """
     job, homeserver = run.job, run.homeserver
-    age_s = (await run.lease.read_clocks()).since_created_s
+    age_s = await run.lease.read_age_s()
     if job.plain and "m.new_content" not in content:
         content = {key: value for key, value in content.items() if key != "m.relates_to"}
 

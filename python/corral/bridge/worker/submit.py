@@ -9,7 +9,7 @@ from typing import Final
 from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content, responses
 from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
-from corral.bridge.domain import ControlKind, ControlState, Reason
+from corral.bridge.domain import ControlKind, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
 from corral.bridge.ledger.lease import failure_details
@@ -46,11 +46,10 @@ async def _attempt_call(run: JobRun) -> None:
     if job.failures >= run.policy.attempts_max:
         await run.commit_result(Reason.AGENT_UNREACHABLE)
         return
-    for control in await run.lease.read_controls():
-        if control.kind is ControlKind.CANCEL and control.state is ControlState.PENDING:
-            await run.commit_result(Reason.CANCELED)
-            return
     clocks = await run.lease.read_clocks()
+    if clocks.cancel_pending:
+        await run.commit_result(Reason.CANCELED)
+        return
     if clocks.task_s is not None and clocks.task_s <= 0:
         await run.commit_result(Reason.AGENT_UNREACHABLE, code="deadline")
         return
