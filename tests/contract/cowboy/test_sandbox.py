@@ -1,27 +1,36 @@
 """What real bubblewrap makes of a sandbox's plan."""
 
 import os
+import select
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
+import corral
 from corral.core.errors import ConfigError
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from tests.contract.agents import Chat, confine_runner, files_of, scripted
 from tests.contract.cowboy.test_voice import speak
 from tests.contract.kit import PAIRS, House
 from tests.harness.agents.lab import write
+from tests.unit.cowboy.runner.world import WAIT_S
+
+SECRETS = ("work/key", "work/a/b/secret", "shelf/key", "shelf/box/key")
 
 
 def build_sandbox(home):
-    for name in ("key", "work/a/b/secret", "shelf/book", "private/.profile"):
+    for name in ("key", "work/config", "shelf/book", "lent", "private/.profile", *SECRETS):
         write(home / name, "text")
+    hidden = ("work/a/b", "work/key", "work/keys", "shelf/key", "shelf/box")
     plan = SandboxPlan(
         home=home / "private",
         user_home=home,
         readable=[home / "shelf"],
         workplaces=[home / "work"],
-        hidden=[home / "work/a/b", home / "work/keys"],
+        hidden=[home / name for name in hidden],
+        frozen=[home / "work/config"],
     )
     return Sandbox(plan)
 
@@ -29,14 +38,36 @@ def build_sandbox(home):
 @pytest.mark.suite("quick")
 def test_a_process_has_only_the_listed_paths_and_cannot_move_a_hidden_one(tmp_path):
     sandbox, work = build_sandbox(tmp_path), tmp_path / "work"
-    allowed = ["touch a/new", "cat ../shelf/book"]
-    denied = ["cat ../key", "touch ../shelf/new", "cat a/b/secret", "mv a c"]
-    denied.append(f"kill -0 {os.getpid()}")
-    command = ["sh", "-c", 'for one; do $one >&2 && echo "$one"; done', "sh", *allowed, *denied]
-    confined = sandbox.confine(command, os.defpath, work, Grant([work]))
+    allowed = ["touch a/new", "cat ../shelf/book ../lent config"]
+    installed = (corral.__file__, sys.prefix)
+    denied = [
+        *(f"grep text ../{name}" for name in ("key", *SECRETS)),
+        *(f"touch {name}" for name in ("../shelf/new", "../lent", "config")),
+        *(f"test -w '{path}'" for path in installed if os.access(path, os.W_OK)),
+        "mv a c",
+        f"kill -0 {os.getpid()}",
+        # The terminal's session. In another PID namespace, its id is 0.
+        f"cut -d' ' -f6 /proc/self/stat | grep -Ex '0|{os.getsid(0)}'",
+        f"readlink /proc/self/ns/ipc | grep {Path('/proc/self/ns/ipc').stat().st_ino}",
+    ]
+    if os.geteuid() == 0:  # with capabilities, it could undo the mounts
+        denied.append("grep 'CapEff:.*[1-9a-f]' /proc/self/status")
+    script = 'for one; do eval "$one" >&2 && echo "$one"; done'
+    command = ["sh", "-c", script, "sh", *allowed, *denied]
+    confined = sandbox.confine(command, os.defpath, work, Grant([work], [tmp_path / "lent"]))
     for argv, expected in ((confined, allowed), (command, allowed + denied)):
         done = subprocess.run(argv, cwd=work, capture_output=True, text=True, check=False)
         assert done.stdout.splitlines() == expected, done.stderr
+
+
+@pytest.mark.suite("quick")
+def test_no_process_survives_bubblewrap(tmp_path):
+    script = "until grep ') S' /proc/1/stat; do :; done; cat"  # bubblewrap's init is ready
+    argv = build_sandbox(tmp_path).confine(["sh", "-c", script], os.defpath, Path("/"), Grant())
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline()
+        process.kill()
+        assert select.select([process.stdout], [], [], WAIT_S)[0], "cat still runs"
 
 
 @pytest.mark.suite("quick")

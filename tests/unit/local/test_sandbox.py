@@ -1,19 +1,27 @@
 """The settings of `--sandbox`, and the paths that a program brings into it."""
 
+from unittest.mock import patch
+
 import pytest
+from click.testing import CliRunner
 
 from corral.core.errors import CorralError
+from corral.cowboy.main import cli
 from corral.cowboy.runner.sandbox.programs import list_program_paths
 from corral.local import sandbox, up_options
 from corral.local.backups.create import _list_outside
 from corral.local.config import sandboxes
 from corral.local.config.agents import read_agent
+from corral.local.stack.cowboy import RUNNER, AgentStack, Options
 from tests.harness.agents.lab import write, write_script
 
 
 @pytest.fixture
 def configure(tmp_path, monkeypatch):
     (tmp_path / "work").mkdir()
+    (tmp_path / "link").symlink_to(".")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path / "work")
 
@@ -32,6 +40,9 @@ def configure(tmp_path, monkeypatch):
         ("--sandbox --sandbox-readable=~ -- cat", "your home"),
         ("--sandbox --shared-project=all=../.. --acp -- cat", "your home"),
         ("--sandbox --sandbox-readable=/run -- cat", "your other processes"),
+        ("--sandbox --sandbox-readable=/proc/1 -- cat", "your other processes"),
+        ("--sandbox --sandbox-readable=~/link -- cat", "your home"),
+        ("--sandbox --project=a=~/a --shared-project=b=~/a --acp -- cat", "source of clones"),
         ("--sandbox --project=a=~/a --sandbox-writable=~/a/.git --acp -- cat", "source of clones"),
         ("--sandbox --sandbox-writable=~/up/run -- cat", "the deployment"),
     ],
@@ -39,6 +50,65 @@ def configure(tmp_path, monkeypatch):
 def test_a_sandbox_that_would_not_confine_is_refused(configure, line, error):
     with pytest.raises(CorralError, match=error):
         configure(line)
+
+
+def test_the_home_cannot_be_the_working_directory(configure, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(CorralError, match="a folder of its own"):
+        configure("--sandbox -- cat")
+
+
+def test_the_plan_hides_every_secret_and_freezes_what_corral_trusts(configure, tmp_path):
+    config = f"""[agents.scout]
+        kind = "acp"
+        command = ["cat"]
+        sandbox = true
+        working_directory = "work"
+        projects.shop.path = "{tmp_path}/shop"
+        account = "@bot:example.org"
+        account_password_file = "password"
+        [agents.other]
+        kind = "acp"
+        command = ["cat"]
+        env_files = ["keys"]
+        mcp_servers.tool = {{ command = "cat", env_files.KEY = "token" }}
+        account = "@other:example.org"
+        account_token_file = "login"
+        [bridge]
+        allowed_senders = ["@me:example.org"]"""
+    write(tmp_path / "corral.toml", config)
+    write(tmp_path / "shop/.git", "gitdir: ../main/.git/worktrees/shop")
+    described = configure("--config=../corral.toml").description
+    plan = described.agents["scout"].sandbox_plan
+    hidden = "up state/corral config/systemd/user work/.corral password login keys token"
+    assert set(plan.hidden) == {tmp_path / name for name in hidden.split()}
+    frozen = {tmp_path / name for name in ("corral.toml", "shop", "main/.git")}
+    assert {path.resolve() for path in plan.frozen} == frozen
+    assert plan.readable == plan.writable == ()
+    assert described.synapse["enable_registration"] is False
+
+
+def test_the_runner_gets_the_plan_and_no_control_socket(configure, tmp_path_factory):
+    base = tmp_path_factory.mktemp("up")  # short enough for a socket
+    agents = configure("--sandbox -- cat").description.agents
+    runner = AgentStack(Options(base=base, agents=agents)).supervisor.services[RUNNER]
+    words = runner.command(1)
+    with patch("corral.cowboy.runner.main.main", return_value=0) as serve:
+        result = CliRunner().invoke(cli, words[words.index("runner") :], env=runner.environment)
+    assert result.exit_code == 0, result.output
+    plan = serve.call_args.args[0].inheritance.sandbox.plan
+    assert plan.hidden == agents["scout"].sandbox_plan.hidden
+    assert plan.readable == (base / "agent-bin", base / "run/scout/reply")
+
+
+def test_a_login_runs_inside_and_gets_no_other_variables(configure, tmp_path, monkeypatch):
+    monkeypatch.setenv("KEY", "private")
+    plan = configure("--sandbox -- cat").description.agents["scout"].sandbox_plan
+    with patch("os.execve") as execute:
+        sandbox.execute_inside(plan, ["cat"])
+    program, _, variables = execute.call_args.args
+    assert program.endswith("/bwrap")
+    assert (variables["HOME"], variables.get("KEY")) == (f"{tmp_path}/up/homes/scout", None)
 
 
 def test_a_live_session_cannot_have_a_sandbox(tmp_path):

@@ -1,12 +1,13 @@
 """`corral up` and `corral service` keep secrets private, and give them only to their owner."""
 
+import json
 import os
 import stat
 
 import pytest
 
 from corral.core.errors import ConfigError, UsageError
-from corral.local import service, unit_file, up_options
+from corral.local import cross_signing, service, take_over, unit_file, up_options
 from corral.local.stack.bridge import BridgeStack, Options
 from corral.local.stack.mode import Mode
 
@@ -191,3 +192,27 @@ def test_the_encryption_key_is_never_replaced(tmp_path):
     with pytest.raises(ConfigError, match=r"encryption key .* is missing"):
         BridgeStack(options)
     assert not file.exists()
+
+
+@pytest.mark.parametrize(
+    ("flags", "replaced"),
+    [
+        ("", []),
+        ("--take-over", []),
+        ("--replace-cross-signing", ["@a:example.org"]),
+        ("--replace-cross-signing @b:example.org", ["@b:example.org"]),
+    ],
+)
+def test_only_its_flag_replaces_an_accounts_keys_or_takes_it_over(folder, flags, replaced):
+    config = '[bridge]\nallowed_senders = ["@me:example.org"]\n'
+    for name in "ab":
+        config += f"""[agents.{name}]
+            command = ["cat"]
+            account = "@{name}:example.org"
+            account_password_file = "password"
+        """
+    folder.with_name("password").write_text(SECRET)
+    folder.with_name("my.toml").write_text(config)
+    install(folder, "--config=my.toml", *flags.split())
+    assert json.loads((folder / cross_signing.PLAN_FILE).read_text())["replace"] == replaced
+    assert (folder / take_over.REQUEST_FILE).exists() == (flags == "--take-over")

@@ -73,13 +73,17 @@ async def test_a_run_that_failed_before_the_new_chat_is_reported_there(chat, sta
     assert name in (await chat.wait_for_post("did not run", NEW))["content"]["body"]
 
 
+@pytest.mark.suite("quick")
 async def test_the_text_from_an_encrypted_chat_is_not_quoted_in_a_plain_one(chat, start):
     await start()
     await add_schedule(chat, "in 2h")
+    await add_schedule(chat, "in 2h", ROOM)
     chat.server.set_state(DIRECT, "m.room.encryption", algorithm="m.megolm.v1.aes-sha2")
     chat.server.set_member(DIRECT, ALICE, "leave")
     open_chat(chat)
     assert "plants" not in str(await chat.wait_for_post("has moved here", NEW))
+    states = await chat.ledger.fetch("SELECT room_id, state FROM bridge_schedules")
+    assert dict(states) == {NEW: "paused", ROOM: "active"}
 
 
 async def test_a_schedule_that_is_declared_for_the_person_goes_on(chat, start):

@@ -1,5 +1,7 @@
 """Consent to replace an account's keys, and refused logins, against a stub homeserver."""
 
+import json
+import os
 from unittest.mock import Mock
 
 import pytest
@@ -15,10 +17,13 @@ from corral.bridge.encryption.account_signer import AccountSigner
 from corral.bridge.encryption.protocol import Identity
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.settings import AgentSettings
+from corral.local import cross_signing
 
 BOT = "@bot:hs.test"
+OTHER = "@other:hs.test"
 LINK = "https://hs.test/account"
 PASSWORD = "sesame"
+QUICK = pytest.mark.suite("quick")
 
 
 async def renew_keys(identity):
@@ -34,6 +39,7 @@ class Homeserver:
         self.master = {"ed25519:app": "app"}
         self.used_keys = []
         self.challenge = None
+        self.next_master = None  # an app uploads it during the challenge
         self.login = 200, {"user_id": BOT, "access_token": "token"}
         self.logins = 0
 
@@ -44,6 +50,7 @@ class Homeserver:
             return web.json_response(self.login[1], status=self.login[0])
         if "master_key" in body:
             if self.challenge or "auth" not in body:
+                self.master = self.next_master or self.master
                 return web.json_response(self.challenge or {}, status=401)
             if body["master_key"]["keys"] in self.used_keys:  # as in Synapse
                 return web.json_response({"errcode": "M_UNKNOWN"}, status=500)
@@ -87,7 +94,7 @@ async def stub(ledger, password_file):
         yield stub
 
 
-@pytest.mark.suite("quick")
+@QUICK
 async def test_the_setting_replaces_keys_once(stub):
     assert await stub.start_bridge() == "kept"
     assert await stub.start_bridge(setting=True) == "signed"
@@ -98,16 +105,67 @@ async def test_the_setting_replaces_keys_once(stub):
     assert await stub.start_bridge(setting=True) == "signed"
 
 
-@pytest.mark.suite("quick")
+@QUICK
 async def test_a_yes_covers_only_the_keys_that_it_was_about(stub, ledger):
     await stub.start_bridge()
     await ledger.execute(SQL["consent"], BOT, stub.row["foreign_key"], APPROVAL_WAIT)
     stub.master = {"ed25519:later": "later"}
     assert await stub.start_bridge() == "kept"
     assert stub.account.may_invite.is_set()
+    await ledger.execute(SQL["consent"], BOT, "the earlier key", APPROVAL_WAIT)
+    assert await stub.start_bridge() == "kept"
+    stub.next_master = {"ed25519:latest": "latest"}
+    assert await stub.start_bridge(setting=True) != "signed"
 
 
-@pytest.mark.parametrize("stage", ["m.oauth", "org.matrix.cross_signing_reset"])
+@pytest.fixture
+def deployment(tmp_path, one_target, blockbuster):
+    blockbuster.deactivate()  # these commands serve nobody else
+    agents = {"scout": {"account": BOT}, "clerk": {"account": OTHER}}
+    (tmp_path / "bridge.json").write_text(json.dumps({"encryption": True, "agents": agents}))
+    (tmp_path / "database").write_text(one_target.dsn)
+    return tmp_path
+
+
+@QUICK
+async def test_the_flag_covers_one_account_and_one_start(stub, deployment):
+    for named, state in ((OTHER, "kept"), (BOT, "signed")):
+        cross_signing.store_plan(deployment, replace=[named], ask=[])
+        await cross_signing.apply_plan(deployment)
+        assert await stub.start_bridge() == state
+    stub.master = {"ed25519:later": "later"}
+    await cross_signing.apply_plan(deployment)
+    assert await stub.start_bridge() == "kept"
+
+
+@QUICK
+async def test_only_a_yes_in_a_terminal_replaces_keys(stub, deployment, monkeypatch):
+    monkeypatch.setattr(cross_signing, "POLL_S", 0)
+    monkeypatch.setattr(cross_signing, "APPROVAL_WAIT", APPROVAL_WAIT * 0)
+
+    async def answer(typed, *, is_terminal=True, wait_s=60):
+        cross_signing.store_plan(deployment, replace=[], ask=[BOT])
+        await cross_signing.apply_plan(deployment)
+        assert await stub.start_bridge() == "kept"
+        assert not stub.account.may_invite.is_set()
+        ours, theirs = os.openpty() if is_terminal else os.pipe()[::-1]
+        with os.fdopen(ours, "wb", 0) as keys, os.fdopen(theirs) as stdin:
+            keys.write(typed)
+            monkeypatch.setattr(cross_signing, "sys", Mock(stdin=stdin))
+            monkeypatch.setattr(cross_signing, "ANSWER_WAIT_S", wait_s)
+            await cross_signing.settle_keys(deployment)
+        return await stub.start_bridge()
+
+    for typed in (b"\n", b"n\n", b"yes?\n"):
+        assert await answer(typed) == "kept"
+    assert await answer(b"", wait_s=0) == "kept"
+    assert await answer(b"y\n", is_terminal=False) == "kept"
+    assert await answer(b"Y\n") == "signed"
+
+
+@pytest.mark.parametrize(
+    "stage", [pytest.param("m.oauth", marks=QUICK), "org.matrix.cross_signing_reset"]
+)
 async def test_invitations_wait_for_an_approval_until_the_hold_ends(stub, ledger, stage):
     stub.challenge = {"params": {stage: {"url": LINK}}}
     assert await stub.start_bridge(setting=True) == "needs_approval"
@@ -120,6 +178,7 @@ async def test_invitations_wait_for_an_approval_until_the_hold_ends(stub, ledger
     assert await stub.start_bridge(setting=False) == "kept"
 
 
+@QUICK
 @pytest.mark.parametrize("url", ["javascript:x", f"{LINK}\x1b[2J", 7])
 async def test_an_unusable_link_is_not_shown_and_the_flag_is_not_advised(stub, url):
     stub.challenge = {"params": {"m.oauth": {"url": url}}}
@@ -138,7 +197,7 @@ async def test_an_unusable_link_is_not_shown_and_the_flag_is_not_advised(stub, u
             "Your password is too old",
             3,
         ),
-        (403, {"error": f"No\n{PASSWORD}"}, "login_refused", "No\\n…", 3),
+        pytest.param(403, {"error": f"No\n{PASSWORD}"}, "login_refused", "No\\n…", 3, marks=QUICK),
         (429, {"error": "Later"}, "login_limited", "Later", 3),
         (429, {"retry_after_ms": 45_000}, "login_limited", "", 2),
     ],

@@ -1,5 +1,7 @@
 """An ordinary account runs each message once, across outages and restores."""
 
+import asyncio
+from datetime import timedelta
 from unittest.mock import patch
 
 import pytest
@@ -7,19 +9,25 @@ from aiohttp import web
 from mautrix.api import Method
 from mautrix.errors import MatrixConnectionError
 
-from corral.bridge.account import session
-from corral.bridge.account.claims import RECORD_TYPE, allow_take_over
+from corral.bridge.account import ownership, session
+from corral.bridge.account.chats import DirectChats
+from corral.bridge.account.claims import BATCHES_TYPE, RECORD_TYPE, allow_take_over
 from corral.bridge.account.session import SQL, Account, AccountError
 from corral.bridge.appservice.server import Intake
 from corral.bridge.errors import LedgerError
+from corral.bridge.incoming import Incoming
+from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.matrix.api import HomeserverError
-from corral.bridge.matrix.messages import PLACEHOLDER
+from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
 from corral.bridge.settings import AgentSettings
+from corral.local import take_over
 from tests.contract.bridge.ledger.chat import SCOUT
-from tests.contract.bridge.ledger.kit import ALICE
+from tests.contract.bridge.ledger.kit import ALICE, SMALL, mention
 from tests.contract.bridge.ledger.stub_homeserver import SYNC_EVENTS, refuse
 
 pytestmark = pytest.mark.suite("quick")
+
+RIVAL = {"deployment": "b", "generation": 9, "generation_id": "b"}
 
 
 @pytest.fixture
@@ -104,6 +112,8 @@ async def test_messages_do_not_run_again_after_a_restore(chat, start):
     await ask(chat, "once")
     chat.add_message("@scout reply lost")
     (await chat.wait_for_post("lost"))["content"]["body"] = PLACEHOLDER
+    chat.add_message("@scout reply half")
+    (await chat.wait_for_post("half"))["content"][PARTIAL] = True
     caught_up = "SELECT position = $1 FROM bridge_accounts"
     chat.add_message("a later batch, after the first was announced", SCOUT)
     await chat.wait_for_row(caught_up, str(len(chat.server.events)))
@@ -114,9 +124,9 @@ async def test_messages_do_not_run_again_after_a_restore(chat, start):
     await chat.ledger.execute("UPDATE bridge_accounts SET position = $1, batches = $2", *backup)
     await start()
     reasons = await chat.wait_for_row("SELECT array_agg(reason) FROM bridge_delegations")
-    assert reasons == ["may_have_run"]  # the reply to the other one is in the room
+    assert reasons == ["may_have_run"] * 2  # the reply to the other one is in the room
     await ask(chat, "newest")
-    assert chat.prompts == ["reply once", "reply lost", "reply newest"]
+    assert chat.prompts == ["reply once", "reply lost", "reply half", "reply newest"]
 
 
 async def test_another_deployments_account_is_used_only_after_a_take_over(chat, start):
@@ -129,6 +139,57 @@ async def test_another_deployments_account_is_used_only_after_a_take_over(chat, 
     await chat.stop()
     chat.server.account_data[SCOUT, RECORD_TYPE] = other | {"generation": 3}
     await start(unready="account_taken_over")
+
+
+async def test_a_take_over_expires_and_serves_once(
+    chat, account, one_target, tmp_path, blockbuster
+):
+    blockbuster.deactivate()  # `corral up` applies the request before it serves anybody
+
+    async def check_at_start():
+        await take_over.apply_request(tmp_path, one_target.dsn)
+        account.guard = ownership.Ownership(account, chat.ledger)
+        return await account.check_ownership()
+
+    chat.server.account_data[SCOUT, BATCHES_TYPE] = {"batches": 1}  # all that release 0.4 writes
+    with patch.object(take_over, "TAKE_OVER_WITHIN", timedelta(0)):
+        take_over.store_request(tmp_path, [SCOUT])
+    assert await check_at_start() == "account_in_use"
+    take_over.store_request(tmp_path, [SCOUT])
+    assert await check_at_start() is None
+    chat.server.account_data[SCOUT, RECORD_TYPE] |= RIVAL
+    assert await check_at_start() == "account_taken_over"
+
+
+async def test_a_running_bridge_stops_at_a_take_over_and_calls_no_agent(
+    chat, start, one_target, monkeypatch
+):
+    monkeypatch.setattr(ownership, "TRUSTED_S", 3_600)
+    await start()
+    chat.server.account_data[SCOUT, RECORD_TYPE] |= RIVAL
+    changed = {"next_batch": "0", "account_data": {"events": [{"type": RECORD_TYPE}]}}
+    chat.server.responses["/sync"] = lambda: web.json_response(changed)
+    chat.add_message("ends the open sync")
+    await chat.wait_for_row("SELECT problem = 'account_taken_over' FROM bridge_accounts")
+    admission = LedgerAdmission(one_target, SMALL)
+    await admission.admit(Incoming("queued", bytes(32), (), (mention("a"),)))
+    await admission.close()
+    await chat.wait_for_row("SELECT true FROM bridge_delegations AS d WHERE d::text ~ 'taken_over'")
+    assert chat.prompts == []
+
+
+async def test_nobody_is_invited_while_the_keys_may_be_replaced(chat, account):
+    chats = DirectChats(account, chat.ledger, [ALICE], True)
+    synced = asyncio.Event()
+    synced.set()
+    account.may_invite.clear()
+    with patch.object(chats, "_open_missing", return_value=True) as invite:
+        running = asyncio.create_task(chats.run(synced))
+        await chat.wait_for(lambda: chats.tried.is_set() or running.done(), "the start")
+        invite.assert_not_called()
+        account.may_invite.set()
+        await running
+        invite.assert_called_once()
 
 
 async def test_messages_from_before_the_invitation_do_not_run(chat, start):

@@ -72,7 +72,11 @@ async def test_an_aside_stays_withheld_across_a_restart(chat, end):
 
 @pytest.mark.parametrize(
     ("answers", "outcome"),
-    [(("hm", "yes"), "answered"), (("yes", "no"), "not_approved"), (("no", "y"), "not_approved")],
+    [
+        (("hm", "yes"), "answered"),
+        (("yes", "no"), "not_approved"),
+        (("no", "y"), "not_approved"),
+    ],
 )
 async def test_any_no_to_the_rest_of_the_request_withholds_an_aside(chat, answers, outcome):
     await chat.start()
@@ -84,6 +88,7 @@ async def test_any_no_to_the_rest_of_the_request_withholds_an_aside(chat, answer
     assert await chat.outcome(aside) == outcome
 
 
+@pytest.mark.suite("quick")
 async def test_an_aside_that_arrives_after_its_question_has_expired_is_withheld(chat):
     await chat.start()
     request = await chat.write("ask x", room=DIRECT)
@@ -100,18 +105,20 @@ async def test_an_aside_that_arrives_after_its_question_has_expired_is_withheld(
         assert await chat.outcome(await chat.deliver(delayed)) == outcome
 
 
-async def test_an_aside_is_not_merged_into_an_earlier_message(chat):
+@pytest.mark.suite("quick")
+async def test_an_aside_is_not_merged_into_an_earlier_message_or_released_by_a_later_yes(chat):
     await chat.start(merge_messages=True)
     await chat.write("task inf x", room=DIRECT)
     await chat.wait_for(lambda: chat.prompts, "the call")
-    await chat.write("ask x", room=DIRECT, **{"corral.separate": True})
+    await chat.write("quiz 2 x", room=DIRECT, **{"corral.separate": True})
     await chat.write("reply earlier", room=DIRECT)
     chat.agent.finish()
     await chat.wait_for_question()
     aside = await chat.write("ship it", room=DIRECT)
     await chat.write("no", room=DIRECT)
+    await chat.write("yes", room=DIRECT, **reply(await chat.wait_for_question(2)))
     assert await chat.outcome(aside) == "not_approved"
-    assert chat.prompts[2:] == ["no", "reply earlier"]
+    assert chat.prompts[2:] == ["no", "yes", "reply earlier"]
 
 
 async def test_somebody_elses_message_is_no_aside_and_its_hint_keeps_the_bare_yes(chat):

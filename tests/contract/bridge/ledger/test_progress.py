@@ -40,23 +40,20 @@ def list_messages(chat):
 @pytest.mark.suite("quick")
 async def test_the_step_and_the_list_are_shown_and_then_erased(chat, status):
     await chat.start(**FAST)
-    status["text"] = "pytest\n-x"
+    status["text"] = "pytest\n`-x` ."
     asked = await chat.write("task inf done", room=DIRECT)
-    await chat.wait_for_post("Latest step: `pytest -x`.", DIRECT)
+    await chat.wait_for_post("Latest step: `pytest '-x' .`.", DIRECT)
     await chat.write("!status", room=DIRECT)
-    await chat.wait_for_post("s old). Latest step: `pytest -x`.", DIRECT)
+    await chat.wait_for_post("s old). Latest step: `pytest '-x' .`.", DIRECT)
     status.update(state=ports.TaskState.FAILED, notice="interrupted", text=f"Oh.\n\n{LIST}")
     assert await chat.outcome(asked) == "task_interrupted"
     (notice,) = chat.find_posts(LIST, DIRECT)
     assert notice["content"]["body"].endswith(f"unknown.\n\n{LIST}\n\nSend !retry to run it again.")
     assert "pytest" not in await chat.ledger.fetchval(STORED)
 
-
-async def test_a_timeout_keeps_its_list_out_of_the_cause(chat, status):
-    await chat.start()
     status.update(state=ports.TaskState.FAILED, notice="timeout", text=f"Too slow.\n\n{LIST}")
     await chat.ask("task inf done", room=DIRECT)
-    assert chat.find_posts(LIST, DIRECT)
+    assert len(chat.find_posts(LIST, DIRECT)) == 2
     assert "pytest" not in await chat.ledger.fetchval(STORED)
 
 

@@ -90,11 +90,17 @@ async def test_a_retry_outlasts_retention_and_reads_the_message_again(chat):
     assert len(await pass_days(chat)) == 3
 
 
-@pytest.mark.parametrize("text", ["!retry", "!cancel", "!unschedule", "!new"])
+@pytest.mark.parametrize(
+    "text",
+    ["!retry", "!cancel", "!unschedule", pytest.param("!new", marks=pytest.mark.suite("quick"))],
+)
 async def test_a_command_ends_the_timed_retry(chat, text):
     await schedule_retry(chat)
+    assert "secret" not in await chat.ledger.fetchval("SELECT s::text FROM bridge_schedules s")
+    await chat.write("!retry every 2h")
+    await chat.wait_for_post("only once")
     await chat.ask("!cancel", BOB)
-    await pass_days(chat)
+    assert not await pass_days(chat)
     assert await chat.ledger.fetchval(ACTIVE) == 1
     await chat.ask(text)
     assert await chat.ledger.fetchval(ACTIVE) == 0

@@ -159,6 +159,7 @@ def test_who_may_use_an_agent(lists, refusal):
     [
         (60, 60, None, None),
         (61, 60, None, "message_too_old"),
+        (61, 60, "may_have_run", "may_have_run"),
         (61, 0, None, None),
         (0, 60, "device_unverified", "device_unverified"),
     ],

@@ -33,7 +33,8 @@ FATE = attrgetter(
     "state", "intent", "outcome", "slot", "outbox_id", "dead_id", "terminal_at_ms", "attempt",
     "starts", "effect", "content", "body",
 )  # fmt: skip
-WHOLE = attrgetter(*(field.name for field in dataclasses.fields(Turn)))
+EXTRAS = ("approval", "reply_fields")  # not in a turn's row
+WHOLE = attrgetter(*(field.name for field in dataclasses.fields(Turn) if field.name not in EXTRAS))
 
 
 def _distances() -> dict[tuple[State, State], int]:

@@ -32,6 +32,7 @@ def turn(**changes: Any) -> Turn:
 def source_config(*, runner: str = "exec", **changes: Any) -> SourceConfig:
     """A source with small limits, so that a test meets them."""
     runners: dict[str, dict[str, Any]] = {
+        "acp": {"kind": "acp", "command": ["/bin/agent"]},
         "exec": {"kind": "exec", "command": ["agent"]},
         "tamq": {"kind": "tamq", "repo": "shop", "socket": "/run/tamq.sock"},
         "echo": {"kind": "echo", "reply_max_bytes": CONTENT_MAX_BYTES - 10},

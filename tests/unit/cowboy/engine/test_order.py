@@ -147,3 +147,11 @@ def test_a_pending_restart_starts_no_turn_and_resumes_none() -> None:
     world.talk()
     assert set(world.runner.running) == {world.turn(entry).id for entry in (interrupted, queued)}
     world.finish()
+
+
+def test_an_answer_passes_a_pending_restart() -> None:
+    world = World(runner="acp")
+    world.driver.shared.is_restart_pending = lambda: True
+    answer = world.deliver(b"yes", channel=b"red", corral_approval=b"question")
+    world.talk()
+    assert world.runner.running == [world.turn(answer).id]

@@ -5,7 +5,7 @@ import pytest
 from corral.core.wire.decisions import CLOSED
 from corral.cowboy.domain import NOTICES, Outcome, Slot, State
 from corral.cowboy.engine.machine import REFUSAL_RETRY_MS, TRANSIENT_REFUSALS
-from corral.cowboy.runner.protocol import RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.protocol import Finished, RunOutcome, RunPhase, RunResult, RunState
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.world import World
 
@@ -87,6 +87,24 @@ def test_every_outcome_of_a_run(outcome: RunOutcome) -> None:
     if outcome in {"agent_error", "exit_nonzero", "limit_exceeded", "timeout"}:
         words += "\n\nIts text so far:\n\nwords"
     assert world.answers(entry) == [(outcome.value, words)]
+
+
+@pytest.mark.parametrize("outcome", ["timeout", "killed", None])
+def test_the_list_of_calls_is_in_the_notice_but_not_in_its_cause(outcome: str | None) -> None:
+    world = World(on_interrupt="notify")
+    entry = stages.running(world)
+    turn = world.turn(entry).id
+    work = b"Finished: ran `deploy`."
+    world.runner.runs.clear()
+    if outcome:
+        world.runner.events.append(
+            Finished(turn, 1, RunResult(outcome, b"", "", went=True, work=work))
+        )
+    else:
+        world.runner.events.append(RunState(turn, 1, RunPhase.UNKNOWN, None, work))
+    world.finish()
+    ((_, notice),) = world.answers(entry)
+    assert notice.encode().split(b"\n\n")[1:] == [work]
 
 
 def test_a_detail_has_a_bound() -> None:

@@ -31,6 +31,7 @@ class Runner:
     def __init__(self, folder):
         self.folder = folder
         self.channels = folder / "channels"
+        self.sandbox = None
         self.store = RecordStore(folder / "runs")
         self.store.open()
         self._events = asyncio.Queue()
@@ -46,7 +47,8 @@ class Runner:
         await self.stop()
         self._events = asyncio.Queue()
         progress = settings.pop("progress", False)
-        config = sources(**{"kind": "acp", "command": STUB, **settings})
+        defaults = {} if settings.get("kind") == "tamq" else {"kind": "acp", "command": STUB}
+        config = sources(**defaults | settings)
         config.sources["a2a"] = config.sources["a2a"].model_copy(
             update={
                 "late_output": late_output,
@@ -60,7 +62,7 @@ class Runner:
             "DECISIONS": str(self.folder / "decisions"),
             "CONTINUE": str(self.folder / "continue"),
         }
-        inheritance = Inheritance(inherited, env_files, directory=directory)
+        inheritance = Inheritance(inherited, env_files, directory=directory, sandbox=self.sandbox)
         plans = build_plans(config, inheritance.variables)
         self.list_missing = lambda: [one.check for one in find_missing(plans.values(), inheritance)]
         self._starter = Starter(

@@ -73,9 +73,9 @@ def ran(command, status="completed"):
 def test_which_later_call_an_allowance_covers(first, updates, changes, is_covered):
     allowances = Allowances()
 
-    def ask(call_id, arguments):
+    def ask(call_id, arguments, **fields):
         call = {"kind": "execute", "rawInput": arguments, "content": [{"terminalId": call_id}]}
-        permission = Permission(call, None, [Choice("y", "Yes", kind="allow_once")])
+        permission = Permission(call | fields, None, [Choice("y", "Yes", kind="allow_once")])
         return permission, allowances.offer(permission, {"toolCall": {"toolCallId": call_id}})
 
     permission, _ = ask("1", first)
@@ -84,3 +84,5 @@ def test_which_later_call_an_allowance_covers(first, updates, changes, is_covere
     for update in [{"toolCallId": "1", "status": "completed"}, *updates]:
         allowances.observe(update)
     assert ask("2", first | changes)[1] is is_covered
+    for other in ({"kind": "edit"}, {"title": "Other"}, {"content": [{"text": "to example.org"}]}):
+        assert not ask("3", first, **other)[1]

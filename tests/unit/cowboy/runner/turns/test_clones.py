@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from corral.cowboy.runner.acp.workspaces.pushed_branches import read_pushed_branch
+
 GIT = "git -c user.name=test -c user.email=test@example.org"
 COMMIT = f"{GIT} commit -q --allow-empty -m work"
 WORK = {
@@ -71,10 +73,13 @@ async def test_work_that_the_agent_saves_at_its_exit_is_kept(runner, clone):
 
 async def test_a_clone_whose_work_is_pushed_makes_room(runner, clone, source):
     assert {path.stat().st_nlink for path in clone.glob(".git/objects/??/*")} == {1}
-    await runner.say(f"sh {COMMIT} && git push -q origin HEAD")
+    branch = await runner.say("sh git branch --show-current")
+    await runner.say(f"sh git switch -qc fix && {COMMIT} && git push -q origin HEAD")
     reply = await runner.say("show cwd", session="second")
     assert Path(reply.splitlines()[-1]) not in (clone, source)
     assert not clone.exists()
+    assert read_pushed_branch(clone, branch) == ("origin/fix", "fix")
+    assert read_pushed_branch(clone, "corral/successor") is None
 
 
 async def test_a_sender_chooses_only_a_named_project_and_gets_a_new_session(runner, tmp_path):

@@ -79,7 +79,13 @@ async def test_identity_hooks_and_deny_rules_apply_and_credentials_stay_behind(s
     remarks = await shop.open(f"""{PLAIN}; {COMMIT} WIP
         git config user.email work@example.org; git config http.extraHeader hunter2
         git remote add fork https://ada:hunter2@example.org/shop
-        hook .git/hooks/pre-push; hook .git/hooks/post-index-change 'touch ~/ran'
+        git config url.https://hunter2@example.org/.insteadOf forge:
+        git config lfs.url ssh://ada:hunter2@example.org/lfs
+        hook ~/check; ln -s ~/check .git/hooks/pre-push; git config core.hooksPath ci
+        hook ci/pre-push .git/hooks/pre-push; hook ci/post-index-change 'touch ~/ran'
+        touch ci/private; echo six >file; git config core.fsmonitor 'touch ~/ran #'
+        echo 'file filter=own' >.git/info/attributes; git config filter.own.clean 'touch ~/ran'
+        git config --global core.hooksPath '~/all'; hook ~/all/reference-transaction 'touch ~/ran'
         mkdir .claude; echo '{json.dumps(settings)}' >{RULES}""")
     assert not (shop.home / "ran").exists()
     assert json.loads((shop.clone / RULES).read_text()) == {"permissions": rules}
@@ -89,6 +95,9 @@ async def test_identity_hooks_and_deny_rules_apply_and_credentials_stay_behind(s
     assert "hunter2" not in remarks + (shop.clone / ".git/config").read_text()
     for part in ("1 unpushed commit", "WIP", "env, allow", "credentials", "http.extraheader"):
         assert part in remarks
+    assert shop.run("find . -type l -o -name private") == ""
+    trusted = shop.run("git config -f ../.gitconfig --get-all safe.directory")
+    assert set(trusted.split()) == {f"{shop.home}/shop", f"{shop.home}/shop/.git"}
 
 
 async def test_the_clone_needs_no_global_settings(shop):
@@ -138,6 +147,19 @@ async def test_rules_stay_out_of_commits_and_cover_the_clones_path(shop, script)
     )
     assert f"Read(/{shop.clone}/file)" in (shop.clone / RULES).read_text()
     assert shop.run(f"git add -A; git status --porcelain; cat ~/shop/{RULES}") == text
+
+
+@pytest.mark.suite("quick")
+async def test_a_committed_link_or_pattern_leaks_nothing(shop):
+    rules = json.dumps({"permissions": {"deny": ["Read(~/shop/file)"]}})
+    await shop.open(f"""{PLAIN}; mkdir .claude ~/outside; echo '{{"key": "hunter2"}}' >~/login
+        ln -s ~/login {RULES}; echo '!*' >.gitignore; mkdir hooks; ln -s ~/outside hooks/lib
+        git add .; {COMMIT} Links; echo '{rules}' >.claude/settings.json; rm hooks/lib
+        hook hooks/pre-push; hook hooks/lib/helper; git config core.hooksPath hooks""")
+    copied = (shop.clone / RULES).read_text()
+    assert f"Read(/{shop.clone}/file)" in copied
+    assert "hunter2" not in copied
+    assert shop.run("git status --porcelain; ls ~/outside; cat ~/login") == '{"key": "hunter2"}'
 
 
 async def test_only_the_first_reply_names_what_is_absent_or_lost(shop):

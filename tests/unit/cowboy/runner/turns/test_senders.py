@@ -19,3 +19,9 @@ async def test_background_work_stays_its_starters_when_somebody_else_writes(runn
     late = await runner.continue_late()
     assert (late.sender, late.thread) == (b"ada", b"adas")
     assert b"Only the person" in (await runner.answer(late.result, "yes", sender=b"bob")).reply
+
+
+async def test_a_sentence_that_starts_with_a_command_does_not_run_it(runner, monkeypatch):
+    monkeypatch.setattr("corral.cowboy.runner.acp.slash_commands.LIST_WAIT_S", 0)
+    await runner.start()
+    assert await runner.say("/logout returns 500") == "Message: /logout returns 500"

@@ -54,7 +54,10 @@ def make_old_clone(runner, source, script):
 @pytest.mark.suite("quick")
 async def test_only_the_successor_gets_the_work_after_the_old_agent_has_stopped(runner, source):
     clone = make_old_clone(runner, source, COMMIT)
-    await runner.say("at-exit touch saved", **FIRST)
+    running = await runner.prepare("at-exit touch saved", **FIRST)
+    assert (await runner.prepare("hello", **SECOND)).reason == AGENT_BUSY
+    runner.table.handle(Go(running.turn, 1))
+    await runner.wait_for(Finished)
     refused = await runner.run("show cwd", **conversation("guest"))
     assert "corral clones" in refused.detail[:200]
     reply = await runner.say("show cwd", **SECOND)

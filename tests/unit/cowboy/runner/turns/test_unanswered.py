@@ -35,6 +35,7 @@ async def test_the_oldest_question_makes_room_once_questions_fill_all_places(run
     await runner.prepare("hello", session="third")
     assert (await runner.prepare("hello", session="fourth")).reason == AGENT_BUSY
     assert (await runner.answer(newer, "yes", session="second")).reply == b"allow_once"
+    assert not list(runner.channels.glob("questions-*/*/*"))  # a restart would call it unapproved
 
 
 async def test_the_next_runner_closes_a_killed_runners_question(runner, tmp_path):
@@ -62,7 +63,15 @@ async def test_the_question_of_an_agent_that_exits_is_closed(runner):
 
 
 @pytest.mark.suite("ci")
-@pytest.mark.parametrize("end", ["timer", "expired at the gateway", "cancel", "no"])
+@pytest.mark.parametrize(
+    "end",
+    [
+        pytest.param("timer", marks=pytest.mark.suite("quick")),
+        "expired at the gateway",
+        "cancel",
+        "no",
+    ],
+)
 async def test_the_model_learns_that_an_expiry_was_no_refusal(runner, monkeypatch, end):
     if end == "timer":
         monkeypatch.setattr("corral.cowboy.runner.acp.pool.mono_s", lambda: math.inf)

@@ -7,7 +7,7 @@ import pytest
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import run
 from corral.cowboy.runner.acp.work_log import WorkLog, WorkStore
-from corral.cowboy.runner.protocol import Forget, Go, Kill, Progress, Query, RunState
+from corral.cowboy.runner.protocol import Finished, Forget, Go, Kill, Progress, Query, RunState
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.world import AGENT, WAIT_S
 
@@ -134,6 +134,15 @@ async def test_a_call_that_a_timeout_aborts_is_not_finished(runner):
     result = await runner.answer(question, "yes")  # `head` waits for the runner's cancel
     assert result.outcome == "timeout"
     assert result.work.decode() == f"{UNKNOWN}: `deploy`. There may be more."
+
+
+async def test_a_call_that_the_agent_aborts_is_not_finished(runner):
+    await runner.start(permissions="allow")
+    prepared = await runner.prepare("ask execute deploy\nsh head -n 1\ntool execute deploy")
+    runner.table.handle(Go(prepared.turn, 1))
+    await until_true(lambda: runner.decisions, WAIT_S, "the approval")
+    runner.table.handle(Kill(prepared.turn, 1, "cancel"))  # `head` waits for this
+    assert (await runner.wait_for(Finished)).result.work.decode().startswith(UNKNOWN)
 
 
 def test_a_list_that_nobody_collects_expires(tmp_path):
