@@ -6,17 +6,16 @@ It answers one message and settles. Then every process but Synapse is measured. 
 
 import argparse
 import asyncio
-import os
 import shutil
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 from corral.local.servers import wait
 from corral.local.stack.topology import passable_base
 from tests.bench.end_to_end import read_pss_kib
+from tests.bench.process import read_cpu_s
 from tests.bench.report import Bounds, finish, judged, listed, show_bounds
 from tests.contract.local.kit import Shell
 
@@ -25,18 +24,6 @@ BOUNDS: Bounds = {
     "memory, MiB": (("pss_mib", "total"), 230.0, 250.0, False),
     "CPU, % of a core": (("cpu_percent", "total"), 1.0, 1.5, False),
 }
-
-
-def read_cpu_s(pid: int | str) -> float:
-    """The CPU time of a process and its descendants, including those that have exited."""
-    proc = Path(f"/proc/{pid}")
-    try:
-        own_ns = sum(int(path.read_text().split()[0]) for path in proc.glob("task/*/schedstat"))
-        exited_ticks = sum(map(int, (proc / "stat").read_text().rpartition(")")[2].split()[13:15]))
-        children = " ".join(path.read_text() for path in proc.glob("task/*/children")).split()
-    except (FileNotFoundError, ProcessLookupError):
-        return 0.0
-    return own_ns / 1e9 + exited_ticks / os.sysconf("SC_CLK_TCK") + sum(map(read_cpu_s, children))
 
 
 def read_each(read: Any, supervisor: int, services: Mapping[str, int]) -> dict[str, float]:

@@ -1,5 +1,6 @@
 """Start, kill and inspect a process during a benchmark."""
 
+import os
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,6 +11,18 @@ from tests.bench.stand import Usage, usage
 
 END_S = 60.0
 LAST_WORDS_BYTES = 600
+
+
+def read_cpu_s(pid: int | str) -> float:
+    """The CPU time of a process and its descendants, including those that have exited."""
+    proc = Path(f"/proc/{pid}")
+    try:
+        own_ns = sum(int(path.read_text().split()[0]) for path in proc.glob("task/*/schedstat"))
+        exited_ticks = sum(map(int, (proc / "stat").read_text().rpartition(")")[2].split()[13:15]))
+        children = " ".join(path.read_text() for path in proc.glob("task/*/children")).split()
+    except (FileNotFoundError, ProcessLookupError):
+        return 0.0
+    return own_ns / 1e9 + exited_ticks / os.sysconf("SC_CLK_TCK") + sum(map(read_cpu_s, children))
 
 
 class Process:

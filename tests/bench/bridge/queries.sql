@@ -112,6 +112,3 @@ UPDATE bridge_schedules SET next_at = at, wake_at = at
 -- name: schedule_delays
 SELECT ARRAY(SELECT extract(epoch FROM d.created_at - s.last_run_at)::float8
                FROM bridge_delegations AS d JOIN bridge_schedules AS s ON schedule_id = origin_name);
-
--- name: bridge_sessions
-SELECT ARRAY(SELECT pid FROM pg_stat_activity WHERE application_name = 'a2a-bridge');

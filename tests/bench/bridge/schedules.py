@@ -3,26 +3,20 @@
 import asyncio
 import statistics
 import time
-from pathlib import Path
 
 from corral.local.servers import wait
 from tests.bench.bridge.stand import AGENT, ANSWER_S, SQL, BridgeStand
+from tests.bench.process import read_cpu_s
 
 SETTLE_S = 2.0
 
 
-def cpu_s(pids):
-    """The scheduler's own count, because clock ticks are too coarse for an idle process."""
-    threads = (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
-    return sum(int(path.read_text().split()[0]) for path in threads) / 1e9
-
-
 async def idle_cpu_ms(stand, idle_s):
-    """CPU per second of the bridge and of its PostgreSQL sessions."""
-    pids = [stand.bridge.pid, *await stand.sql.fetchval(SQL["bridge_sessions"])]
-    before = cpu_s(pids)
+    """CPU per second of the bridge and of PostgreSQL, including sessions that close."""
+    pids = [stand.bridge.pid, stand.postgres.pid]
+    before = sum(map(read_cpu_s, pids))
     await wait.at(time.monotonic() + idle_s)
-    return (cpu_s(pids) - before) / idle_s * 1000
+    return (sum(map(read_cpu_s, pids)) - before) / idle_s * 1000
 
 
 async def measure(count, *, idle_s=60.0, due=50):
