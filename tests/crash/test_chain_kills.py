@@ -113,7 +113,8 @@ KILLS = (
     Kill(bridge.CONTROL_PREPARED, Position("answer", "may have been passed on"), ASK, nth=3),
     Kill(bridge.ANSWER_CALLED, Position("answer", "may have been passed on"), ASK),
     Kill(bridge.CANCEL_CALLED, TAKEN, CANCEL, NOTICE),
-    Kill(gateway.SENT, Position("task", NOT_RUN)),
+    # If the publisher was already waiting, this commit has also marked the entry as possibly sent.
+    Kill(gateway.SENT, Position("task", "the agent's inbox")),
     Kill(gateway.ADDED, UNTOLD),
     Kill(gateway.PUBLISHED, UNTOLD),
     Kill(gateway.READ, UNTOLD),
