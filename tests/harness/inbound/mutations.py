@@ -78,9 +78,9 @@ def _unknown_never_went() -> None:
 
     run_state = TurnMachine.on_run_state
 
-    def hopeful(self: Any, turn_id: str, attempt: int, phase: RunPhase, result: Any) -> None:
+    def hopeful(self: Any, turn_id: str, attempt: int, phase: RunPhase, *rest: Any) -> None:
         certain = RunPhase.NEVER_WENT if phase is RunPhase.UNKNOWN else phase
-        run_state(self, turn_id, attempt, certain, result)
+        run_state(self, turn_id, attempt, certain, *rest)
 
     TurnMachine.on_run_state = hopeful  # type: ignore[method-assign]
 
@@ -88,7 +88,7 @@ def _unknown_never_went() -> None:
 def _start_again() -> None:
     from corral.cowboy.engine.machine import TurnMachine
 
-    def eager(self: Any, turn: Any) -> None:
+    def eager(self: Any, turn: Any, *_: Any) -> None:
         self.redispatch_unstarted(turn)
 
     TurnMachine.apply_interrupt_policy = eager  # type: ignore[method-assign]
@@ -98,7 +98,7 @@ def _forget_notice() -> None:
     from corral.cowboy.domain import Outcome, Slot, State
     from corral.cowboy.engine.machine import TurnMachine
 
-    def silent(self: Any, turn: Any) -> None:
+    def silent(self: Any, turn: Any, *_: Any) -> None:
         self.turns.mark_changed(turn)
         turn.transition(State.INTERRUPTED)
         turn.transition(State.REPLYING)
