@@ -13,7 +13,7 @@ from corral.core import crashpoints
 from corral.cowboy.runner.main import RunnerOptions
 from corral.cowboy.runner.protocol import Event, Finished, Forget, Go, Prepared, RunPhase, RunState
 from corral.local.servers.wait import until
-from tests.harness.inbound.boundaries import ACP, LATE, LIVE_SESSION, PROJECTS, VOICE
+from tests.harness.inbound.boundaries import ELSEWHERE
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.world import (
     ROOT,
@@ -164,10 +164,11 @@ AFTER = {
 RECOVERY = ("runner.recover.before", "runner.recover.killed")
 
 
+@pytest.mark.suite("ci")
 def test_every_crash_point_of_the_runner_is_exercised_here() -> None:
     registered = {name for name in crashpoints.registered() if name.startswith("runner.")}
-    wakes = {point for point in (*LIVE_SESSION, *LATE) if point.startswith("runner.")}
-    assert registered == {*AFTER, *RECOVERY, *wakes, *ACP, *PROJECTS, *VOICE}
+    elsewhere = {point for point in ELSEWHERE if point.startswith("runner.")}
+    assert registered == {*AFTER, *RECOVERY, *elsewhere}
 
 
 @pytest.mark.parametrize("point", AFTER)
