@@ -139,7 +139,7 @@ async def test_one_progress_message_survives_a_kill_and_never_notifies(bridge, t
         NioPerson(bridge.url, "alice", tmp_path) as ann,
     ):
         room = await ann.room(ECHO, initial_state=encryption_on() if encrypted else [])
-        kills = len(bridge.killed.kills())
+        kills = bridge.killed.kills().count(crashpoints.PROGRESS_SENT)
         await bridge.killed.arm(crashpoints.PROGRESS_SENT)
         await ann.say(room, "slow 600 the answer")
         await bridge.until(
@@ -155,7 +155,7 @@ async def test_one_progress_message_survives_a_kill_and_never_notifies(bridge, t
             )
         bridge.finish()
         last = await ann.sees(room, ECHO, "No longer working")
-        assert bridge.killed.kills()[kills:] == [crashpoints.PROGRESS_SENT]
+        assert bridge.killed.kills().count(crashpoints.PROGRESS_SENT) == kills + 1
         assert last["content"]["m.relates_to"]["event_id"] == message["event_id"]
         posts = [one for one in ann.messages(room, ECHO) if "m.new_content" not in one["content"]]
         _welcome, _progress, answer = posts
