@@ -30,8 +30,10 @@
     };
   };
 
-  users.users.ann.isNormalUser = true;
-  users.users.eve.isNormalUser = true;
+  users.users = {
+    ann.isNormalUser = true;
+    eve.isNormalUser = true;
+  };
   users.groups.dev.members = [
     "ann"
     "scout"
