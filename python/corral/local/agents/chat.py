@@ -5,7 +5,7 @@ becomes the reply. Each conversation has its own $CORRAL_CHANNEL_DIR and runs on
 the history needs no lock. After a non-zero exit the sender gets the `corral-cause:` line, and the
 operator finds the rest of standard error in `corral trace`.
 
-Saved deployments run this file by its path, so it and its `chat_` modules need only the standard
+Saved deployments run this file by its path, so it and all that it imports need only the standard
 library. To start your own agent, copy it, run it with Corral's Python, and read from `main` up.
 """
 
@@ -33,6 +33,7 @@ from urllib.parse import urlsplit
 if not __package__ and Path(__file__).resolve().match("corral/local/agents/chat.py"):
     sys.path.insert(0, str(Path(__file__).resolve().parents[3]))  # run by its path, with -IS
 
+from corral.cowboy.system_prompt import SYSTEM_VARIABLE
 from corral.local.agents.chat_encodings import decode_text
 from corral.local.agents.chat_history import (
     HISTORY_MAX_CHARS,  # noqa: F401  released here
@@ -55,7 +56,6 @@ RETRY_BRIEFLY_S = 3  # for an error that seldom passes
 RETRY_BUSY_S = 90  # most rate limits count per minute
 RETRY_AFTER_MAX_S = 60  # a longer wait ends the turn, so that the sender learns of it
 BACKOFF_MAX_S = 8
-SYSTEM_VARIABLE = "CHAT_SYSTEM_PROMPT"
 
 Content = str | list[dict[str, Any]]
 
