@@ -185,6 +185,11 @@ def test_one_stage_needs_only_its_own_packages(bare: Bare) -> None:
     assert "redis-tools" not in bare.run("test", "nix", "-k", "contract")[1]
 
 
+def test_pytests_arguments_do_not_change_what_is_installed(bare: Bare) -> None:
+    bare.add("apt-get", "#!/bin/sh\nexit 1\n")
+    assert bare.run("test", "--full", "--", "--maxfail", "1") == bare.run("test", "--full")
+
+
 def test_an_environment_of_uv_or_pip_is_kept_and_pinned_again_after_a_change(tmp_path):
     shutil.copy(ROOT / "corral", tmp_path)
     pins = tmp_path / "python/requirements"

@@ -3,6 +3,7 @@
 import json
 import os
 import stat
+import sys
 
 import pytest
 
@@ -183,7 +184,8 @@ def test_an_account_cannot_take_over_a_folder_with_its_own_homeserver(folder):
         parse(folder, *ACCOUNT)
 
 
-def test_the_encryption_key_is_never_replaced(tmp_path):
+def test_the_encryption_key_is_never_replaced(tmp_path, monkeypatch):
+    monkeypatch.setenv("CORRAL_SYNAPSE_PYTHON", sys.executable)  # Synapse is not started
     options = Options(tmp_path, settings={"encryption": True})
     file = BridgeStack(options).key_file
     key = file.read_text()
