@@ -129,7 +129,8 @@ async def ask(person, room, text, answer=None):
         body, relation = shown(event), event["content"]["m.relates_to"]
         if "asks for permission" in body:
             questions.append(body)
-            await person.say(room, answer, thread=relation["event_id"])
+            # A yes that is no reply would not count after a late notice of the previous request.
+            await person.say(room, answer, thread=relation["event_id"], reply_to=event["event_id"])
         elif relation.get("rel_type") == "m.thread" or event["content"].get("corral.partial"):
             continue
         elif body != PLACEHOLDER:
