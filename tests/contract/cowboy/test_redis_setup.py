@@ -78,10 +78,16 @@ async def test_answered_entries_make_room_before_redis_refuses_a_small_write(bac
     async with counting_agent(backend) as house:
         await house.start()
         await house.until_answered("a2a", [await house.send("a2a", "x" * size) for _ in range(3)])
+        # Redis buffers the daemon's probe, and allocates a histogram at a command's first use.
+        # Either could take the memory that is left for the write.
+        await house.stop(DAEMON)
+        await house.admin("CONFIG", "SET", "latency-tracking", "no")
         memory = await house.admin("INFO", "memory")
         used = memory["used_memory"] - memory["mem_not_counted_for_evict"]
         await house.admin("CONFIG", "SET", "maxmemory", used + 150_000)
-        await house.until_answered("a2a", [await house.send("a2a", "x" * size)])
+        entry = await house.send("a2a", "x" * size)
+        await house.start(DAEMON)
+        await house.until_answered("a2a", [entry])
         await until_length(house, 0)
 
 
