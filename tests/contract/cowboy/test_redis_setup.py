@@ -72,19 +72,31 @@ async def test_a_full_redis_is_reported_and_answered_entries_make_room(backend):
         assert await doctor(house) == (0, {})
 
 
+async def leave_little_memory(house):
+    # Latency tracking allocates a histogram at each command's first use.
+    await house.admin("CONFIG", "SET", "latency-tracking", "no")
+    memory = await house.admin("INFO", "memory")
+    used = memory["used_memory"] - memory["mem_not_counted_for_evict"]
+    await house.admin("CONFIG", "SET", "maxmemory", used + 150_000)
+
+
+async def test_a_running_daemon_notices_that_memory_is_short(backend):
+    async with counting_agent(backend) as house:
+        await house.start()
+        await house.until_state("a2a", "running")
+        await leave_little_memory(house)  # no probe is sent before the first turn closes
+        await house.until_answered("a2a", [await house.send("a2a", "small")])
+        await until_length(house, 0)
+
+
 @pytest.mark.parametrize("size", [300, 20_000])
 async def test_answered_entries_make_room_before_redis_refuses_a_small_write(backend, size):
     """Producers need more memory than the daemon's poll, so they get OOM errors first."""
     async with counting_agent(backend) as house:
         await house.start()
         await house.until_answered("a2a", [await house.send("a2a", "x" * size) for _ in range(3)])
-        # Redis buffers the daemon's probe, and allocates a histogram at a command's first use.
-        # Either could take the memory that is left for the write.
-        await house.stop(DAEMON)
-        await house.admin("CONFIG", "SET", "latency-tracking", "no")
-        memory = await house.admin("INFO", "memory")
-        used = memory["used_memory"] - memory["mem_not_counted_for_evict"]
-        await house.admin("CONFIG", "SET", "maxmemory", used + 150_000)
+        await house.stop(DAEMON)  # Redis buffers its probe, which could take what is left
+        await leave_little_memory(house)
         entry = await house.send("a2a", "x" * size)
         await house.start(DAEMON)
         await house.until_answered("a2a", [entry])

@@ -9,6 +9,7 @@ import pytest
 
 from corral.core.errors import ConfigError, UsageError
 from corral.local import cross_signing, service, take_over, unit_file, up_options
+from corral.local.servers import synapse
 from corral.local.stack.bridge import BridgeStack, Options
 from corral.local.stack.mode import Mode
 
@@ -185,7 +186,7 @@ def test_an_account_cannot_take_over_a_folder_with_its_own_homeserver(folder):
 
 
 def test_the_encryption_key_is_never_replaced(tmp_path, monkeypatch):
-    monkeypatch.setenv("CORRAL_SYNAPSE_PYTHON", sys.executable)  # Synapse is not started
+    monkeypatch.setenv(synapse.PYTHON_VARIABLE, sys.executable)  # Synapse is not started
     options = Options(tmp_path, settings={"encryption": True})
     file = BridgeStack(options).key_file
     key = file.read_text()
