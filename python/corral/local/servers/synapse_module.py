@@ -1,11 +1,42 @@
-"""A Synapse module that shortens the backoff for appservice transactions.
+"""A Synapse module that shortens the backoff for appservice transactions, and retries all of them.
 
 Synapse's delays of 2 to 512 s are too long for tests and the demo. The content and order of retries
 are unchanged. The module runs in Synapse's environment, so it imports nothing from Corral. It can
 also be imported without Synapse.
 """
 
+import functools
 from typing import Any
+
+
+def _guard_recovery() -> None:
+    """End an appservice's recovery only when no transaction is left.
+
+    Synapse finds the backlog empty, and then marks the appservice as up. A transaction that it
+    stores between those steps would stay unsent until the next outage.
+    """
+    from synapse.appservice.scheduler import _TransactionController
+    from synapse.util.async_helpers import Linearizer
+
+    send, on_recovered = _TransactionController.send, _TransactionController.on_recovered
+
+    @functools.cache
+    def get_lock(controller: Any) -> Any:
+        return Linearizer(name="as-recovery", clock=controller.clock)
+
+    async def send_locked(self: Any, service: Any, *args: Any, **kwargs: Any) -> None:
+        async with get_lock(self).queue(service.id):
+            await send(self, service, *args, **kwargs)
+
+    async def end_recovery(self: Any, recoverer: Any) -> None:
+        async with get_lock(self).queue(recoverer.service.id):
+            if not await self.store.get_oldest_unsent_txn(recoverer.service):
+                await on_recovered(self, recoverer)
+                return
+        await recoverer.retry()
+
+    _TransactionController.send = send_locked
+    _TransactionController.on_recovered = end_recovery
 
 
 class QuickRetries:
@@ -30,6 +61,7 @@ class QuickRetries:
             )
 
         _Recoverer.recover = recover
+        _guard_recovery()
 
     @staticmethod
     def parse_config(config: dict[str, int]) -> dict[str, int]:
