@@ -1,5 +1,7 @@
 """The local Synapse delivers an event that arrives just as its retries end."""
 
+import pytest
+
 from corral.bridge.appservice.registration import build_document
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.ports import Joined
@@ -29,6 +31,7 @@ class SlowRead:
 """
 
 
+@pytest.mark.suite("quick")
 async def test_a_message_sent_as_the_backlog_empties_is_delivered(tmp_path, synapse_python):
     endpoint, marker = Endpoint(), tmp_path / "backlog-empty"
     (tmp_path / "modules").mkdir()
