@@ -15,6 +15,7 @@ from corral.bridge import crashpoints as bridge
 from corral.bridge import ids
 from corral.bridge.domain import Reason
 from corral.bridge.encryption import crashpoints
+from corral.bridge.ledger.database import connection
 from corral.bridge.matrix.messages import NOTICES
 from corral.local.servers import wait
 from corral.local.servers.encrypting_client import EncryptingPerson
@@ -178,6 +179,24 @@ async def test_progress_and_a_file_appear_once(stack, alice):
     assert len(progress) == len(set(progress)) > 0
     assert sum("file" in one["content"] for one in alice.messages(room, GHOST)) == 1
     assert all(map(alice.can_decrypt, await alice.ciphertexts(room)))
+
+
+async def test_a_notice_appears_once_if_postgres_is_killed_during_its_encryption(stack, alice):
+    room = await alice.encrypted_room(rotation_period_msgs=1)  # each post stores a new room key
+    await only_reply(stack, alice, room, await alice.say(room, "!schedule in 2h report"))
+    async with connection(stack.target) as holder:
+        await holder.execute("BEGIN; LOCK bridge_room_keys IN SHARE MODE")
+        await stack.value(
+            "UPDATE bridge_schedules SET next_at = now() - interval '30 days', wake_at = now()"
+            " WHERE room_id = $1",
+            room,
+        )
+        await stack.until("SELECT true FROM pg_locks WHERE NOT granted")
+        assert stack.supervisor.kill(POSTGRES)
+        await stack.supervisor.ready(POSTGRES, TIMEOUT_S)
+    await stack.idle()
+    await alice.ask(room)  # the room has everything before this reply
+    assert sum("missed its run" in shown(post) for post in alice.messages(room, GHOST)) == 1
 
 
 async def test_the_demos_scripted_person_reads_replies_across_a_kill(stack, alice):

@@ -197,10 +197,12 @@ class EncryptedStack(BridgeStack):
         )
 
     async def idle(self):
+        """Wait until nothing is left to post, except alerts, which may have no room to go to."""
         await self.until(
             "SELECT NOT EXISTS (SELECT FROM bridge_encrypted_events WHERE outcome IS NULL) AND NOT"
             " EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL"
-            " OR notice_pending IS NOT NULL)"
+            " OR notice_pending IS NOT NULL) AND NOT"
+            " EXISTS (SELECT FROM bridge_room_notices WHERE done_at IS NULL AND kind <> 'alert')"
         )
 
     async def device(self, other_than=""):
