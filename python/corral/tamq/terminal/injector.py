@@ -48,6 +48,7 @@ IDLE_MAX_MS: Final = 4_000  # from the paste until a turn that started meanwhile
 DRAINED_MAX_MS: Final = 2_500  # from an Enter until the composer is empty
 LATE_PASTE_MAX_MS: Final = 30_000  # a starting agent may read a paste long before it draws it
 TURN_START_MAX_MS: Final = 1_500  # from a submission until the agent shows that it works
+FIRST_TURN_MAX_MS: Final = 15_000  # the same, if the agent must first replace its start screen
 READ_MAX_MS: Final = 5_000  # from an Enter until the program has read a line that was echoed
 UNREAD_MAX: Final = 64  # unread attempts remembered in case the daemon did not record them
 ENTERS_MAX: Final = 3
@@ -109,6 +110,8 @@ class Injector:
         self._unread: deque[tuple[str, int]] = deque(maxlen=UNREAD_MAX)
         self._turn_by_s = 0.0
         self._paste_by_s = 0.0
+        self._on_start_screen = profile.start_screen
+        self._first_turn_by_s = 0.0
 
     async def readiness(self, wake: Wake | None) -> Readiness:
         try:
@@ -126,8 +129,12 @@ class Injector:
             if readiness.reason == "ready" and self._clock.mono_s() < self._paste_by_s:
                 return Readiness(Ready.BUSY, "unread_input")
             if readiness.reason == "working":
-                self._turn_by_s = 0.0
-            if not wake or readiness.reason != "ready" or self._clock.mono_s() >= self._turn_by_s:
+                self._turn_by_s = self._first_turn_by_s = 0.0
+            if not wake or readiness.reason != "ready":
+                return readiness
+            if self._clock.mono_s() >= self._turn_by_s:
+                if self._clock.mono_s() < self._first_turn_by_s:
+                    return Readiness(Ready.BUSY, "working")
                 return readiness
             await self._clock.sleep(POLL_MS / 1000)
 
@@ -157,6 +164,9 @@ class Injector:
             self._paste_by_s = self._clock.mono_s() + LATE_PASTE_MAX_MS / 1000
         if is_agent and injection.enters:
             self._turn_by_s = self._clock.mono_s() + TURN_START_MAX_MS / 1000
+        if self._on_start_screen and injection.enters:
+            self._on_start_screen = False
+            self._first_turn_by_s = self._clock.mono_s() + FIRST_TURN_MAX_MS / 1000
         if injection.reason == "not_read":
             self._unread += (
                 (wake.message_id, number) for number in (*wake.earlier_attempts, wake.attempt)

@@ -50,6 +50,7 @@ class Profile:
     title_dialog: re.Pattern[str] | None = None
     placeholder: re.Pattern[str] | None = None
     scrolled: re.Pattern[str] | None = None
+    start_screen: bool = False
 
 
 _CHOICE: Final = r"^\s*[❯›>]\s*\d+[.)]\s"  # the selected line of a menu
@@ -141,6 +142,7 @@ OPENCODE: Final = Profile(
     ),
     collapsed=re.compile(r"\[Pasted ~(?P<lines>\d+) lines\]"),
     bracketed=True,
+    start_screen=True,
 )
 # Only these names are reserved. An operator's file may override the other built-in profiles.
 _RESERVED: Final = frozenset(one.name for one in (SHELL, PLAIN, CLAUDE_CODE, CODEX))
@@ -199,9 +201,9 @@ def _value(name: str, key: str, value: object) -> object:
             if isinstance(value, str) and value in set(Layout):
                 return Layout(value)
             problem = f"must be one of {', '.join(Layout)}"
-        case (("submits" | "bracketed"), bool()):
+        case (("submits" | "bracketed" | "start_screen"), bool()):
             return value
-        case (("submits" | "bracketed"), _):
+        case (("submits" | "bracketed" | "start_screen"), _):
             problem = "must be true or false"
         case "submit_delay_ms", _:
             digits = str(value).strip()

@@ -17,6 +17,7 @@ from corral.tamq.terminal.profiles import BUILT_IN
 from corral.tamq.terminal.screen import from_rows
 from corral.tamq.terminal.text import render, squeeze
 from corral.tamq.terminal.view import read_screen, shows_collapsed
+from tests.unit.tamq.terminal.test_injector import QuickClock
 
 REASONS = {
     "idle": {"ready"},
@@ -177,6 +178,39 @@ async def test_the_next_wake_waits_for_the_turn_that_the_last_one_started(monkey
     injector = Injector(port, port.profile)
     assert (await injector.inject(wake_of("paste-501"))).outcome == "injected"
     assert (await injector.readiness(wake_of("paste-short"))).reason == "working"
+
+
+class StartScreenStays(TurnStartsAfterPaste):
+    """After Enter, opencode shows its empty start screen until it has created a conversation."""
+
+    def __init__(self):
+        self.screen, self.profile = recorded("opencode:idle")
+
+    async def paste(self, paste, *, bracketed):
+        self.screen = recorded("opencode:paste-501")[0]
+
+    async def enter(self):
+        self.screen = recorded("opencode:idle")[0]
+
+
+@pytest.mark.parametrize("turn_is_seen", [True, False])
+async def test_nothing_is_typed_into_a_start_screen_that_is_being_replaced(turn_is_seen):
+    port, clock, wake = StartScreenStays(), QuickClock(), wake_of("paste-501")
+    injector = Injector(port, port.profile, clock)
+    assert (await injector.inject(wake)).outcome == "injected"
+    clock.advance(10)
+    assert (await injector.readiness(wake)).reason == "working"
+
+    if turn_is_seen:
+        port.screen = recorded("opencode:thinking")[0]
+        assert (await injector.readiness(None)).reason == "working"
+        port.screen = recorded("opencode:idle")[0]
+    else:
+        clock.advance(5)
+    assert (await injector.readiness(wake)).reason == "ready"
+
+    assert (await injector.inject(wake)).outcome == "injected"
+    assert (await injector.readiness(wake)).reason == "ready"  # only the first turn is slow
 
 
 class StillStarting(TurnStartsAfterPaste):
