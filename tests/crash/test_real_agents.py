@@ -21,7 +21,16 @@ from corral.local.stack.bridge import ghost_of
 from corral.local.stack.cowboy import REDIS, RUNNER
 from tests.contract.agents import Chat, files_of, house_with, lines
 from tests.harness.agents import lab as labs
-from tests.harness.agents.lab import AGENTS, DUMMY_KEY, MODEL_URL, PACKAGES, AgentLab, home_files
+from tests.harness.agents.lab import (
+    AGENTS,
+    DUMMY_KEY,
+    MODEL_URL,
+    OLDER_AGENTS,
+    PACKAGES,
+    AgentLab,
+    find_preset,
+    home_files,
+)
 from tests.harness.chain.stack import AGENT, PATIENCE_S, VERBS, ChainStack
 from tests.lint.repository import ROOT
 
@@ -30,13 +39,10 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 GUIDE = (ROOT / "docs/how-to/connect-agent.md").read_text()
 PRESETS = presets.load()
 CODEX_PROVIDER = {"name": "proxy", "base_url": f"{MODEL_URL}/v1", "env_key": "OPENAI_API_KEY"}
-CODEX = {
-    "model": "scripted",
-    "model_provider": "proxy",
-    "model_providers": {"proxy": CODEX_PROVIDER},
-}
+CODEX = {"model_provider": "proxy", "model_providers": {"proxy": CODEX_PROVIDER}}
 OPENCODE = home_files("")[".config/opencode/opencode.json"] | {"permission": {}}
-EVERY = (*AGENTS, "claude-node22")
+CLAUDES = ("claude", "claude-oldest")
+EVERY = (*AGENTS, "claude-oldest")
 # Another model, a permitted mode and one that asks less.
 CHOICES = {
     "claude": ("sonnet", "plan", "acceptEdits"),
@@ -67,7 +73,7 @@ for request in map(json.loads, sys.stdin):
 MODEL_SETTINGS = {
     "claude": {},
     "codex": {"OPENAI_API_KEY": DUMMY_KEY, "CODEX_CONFIG": json.dumps(CODEX)},
-    "gemini": {"GEMINI_API_KEY": DUMMY_KEY, "GEMINI_MODEL": "gemini-2.5-flash"},
+    "gemini": {"GEMINI_API_KEY": DUMMY_KEY},
     "opencode": {"OPENCODE_CONFIG_CONTENT": json.dumps(OPENCODE)},
 }
 
@@ -82,11 +88,10 @@ def runner_for(lab, agent, **variables):
     """The agent's preset, run inside the lab."""
     home = lab.root / f"home-{agent}"
     home.mkdir(exist_ok=True)
-    program = labs.install_claude_for_node_22() if agent == "claude-node22" else ()
-    agent = agent.removesuffix("-node22")
-    preset = PRESETS[agent].runner
-    variables |= {**preset.environment, **MODEL_SETTINGS[agent], "HOME": str(home)}
-    command = lab.command("env", *map("=".join, variables.items()), *program or preset.command)
+    preset = PRESETS[find_preset(agent)].runner
+    program = labs.find_acp_command(agent) if agent in OLDER_AGENTS else preset.command
+    variables |= {**preset.environment, **MODEL_SETTINGS[find_preset(agent)], "HOME": str(home)}
+    command = lab.command("env", *map("=".join, variables.items()), *program)
     return preset.model_dump() | {"command": command, "environment": variables}
 
 
@@ -137,7 +142,7 @@ async def ask(person, room, text, answer=None):
             return questions, body
 
 
-@pytest.mark.parametrize("agent", EVERY)
+@pytest.mark.parametrize("agent", [*AGENTS, *OLDER_AGENTS])
 async def test_a_room_conversation_survives_sigkill_and_obeys_approvals(lab, chain, agent):
     await switch_runner(chain, runner_for(lab, agent))
     person = chain.person
@@ -159,7 +164,7 @@ async def test_a_room_conversation_survives_sigkill_and_obeys_approvals(lab, cha
         assert lines(calls) == ["yes"]
 
 
-@pytest.mark.parametrize("agent", AGENTS)
+@pytest.mark.parametrize("agent", EVERY)
 async def test_attachments_progress_and_cancel(lab, agent):
     async with house_with(runner_for(lab, agent), progress=True) as house:
         share_channels(house.deployment, lab)
@@ -190,7 +195,7 @@ async def test_the_model_learns_that_an_expired_question_was_not_refused(lab, ag
         assert not mark.exists()
 
 
-@pytest.mark.parametrize("agent", AGENTS)
+@pytest.mark.parametrize("agent", [*AGENTS, *OLDER_AGENTS])
 async def test_a_notice_lists_the_finished_or_running_command(lab, agent):
     settings = {"working_directory": str(lab.work), "permissions": "allow"}
     async with house_with(runner_for(lab, agent) | settings) as house:
@@ -220,7 +225,7 @@ async def approve_all(chat, reply):
 
 @pytest.mark.parametrize("agent", EVERY)
 async def test_a_working_session(lab, agent):
-    model, mode, wider_mode = CHOICES[agent.removesuffix("-node22")]
+    model, mode, wider_mode = CHOICES[find_preset(agent)]
     (lab.root / "vault").write_text("value-in-the-vault\n")
     files = {"VAULT": str(lab.root / "vault")}
     server = {"command": sys.executable, "args": ["-c", MCP_SERVER], "env_files": files}
@@ -237,8 +242,7 @@ async def test_a_working_session(lab, agent):
             reply = await approve_all(chat, await chat.say(call("peek")))
             return b"no tool" not in reply.content and reply.content
 
-        if agent != "claude-node22":  # it offers MCP tools only through a search
-            assert b"peeked [redacted]" in await house.until_async(peek, "the MCP tool")
+        assert b"peeked [redacted]" in await house.until_async(peek, "the MCP tool")
 
         touch = f"RUN{{{{touch {lab.root}/denied}}}} ESCALATE"
         question = await chat.say("SAY{{I need a marker.}} " + touch)
@@ -249,7 +253,7 @@ async def test_a_working_session(lab, agent):
         usage = re.findall(
             r"(?m)^- (Context|Last turn|Cost)", (await chat.say("!usage")).content.decode()
         )
-        assert usage == USAGE[agent.removesuffix("-node22")]
+        assert usage == USAGE[find_preset(agent)]
 
         await chat.say("/clear WORD-new")
         failed = await chat.say("HTTP400 ERROR{{Your credit balance is too low}}")
@@ -264,12 +268,11 @@ async def test_a_working_session(lab, agent):
         await house.start()
         assert (await chat.say("!model")).content.startswith(b"The model is " + chosen)
         assert mode in (await chat.say("!mode")).content.decode().lower().partition("\n")[0]
-        if agent != "codex":  # its other models use a request format that the script lacks
-            await chat.say("hello")
-            assert model.rpartition("/")[2] in lab.last_model()
+        await chat.say("hello")
+        assert model.rpartition("/")[2] in lab.last_model()
 
 
-@pytest.mark.parametrize("agent", AGENTS)
+@pytest.mark.parametrize("agent", EVERY)
 async def test_the_schedule_tool(lab, agent):
     async with house_with(runner_for(lab, agent), schedule_tool=True) as house:
         share_channels(house.deployment, lab)
@@ -285,7 +288,7 @@ async def test_the_schedule_tool(lab, agent):
         assert list(part["data"].values()) == [[request | {"quiet": False}]]
 
 
-@pytest.mark.parametrize("agent", ["claude", "claude-node22", "codex"])
+@pytest.mark.parametrize("agent", [*CLAUDES, "codex"])
 async def test_questions_and_plans(lab, agent):
     options = [{"label": name, "description": "A place"} for name in ("staging", "production")]
     asked = {"question": "Where?", "header": "Env", "multiSelect": False, "options": options}
@@ -303,9 +306,7 @@ async def test_questions_and_plans(lab, agent):
             question = await chat.say(ask)
             assert b"2. production" in question.content
             assert received in (await chat.answer(question, answer)).content
-        if agent == "claude-node22":  # it offers the plan tool only through a search
-            return
-        if agent == "claude":
+        if agent in CLAUDES:
             await chat.say("!mode plan")
         question = await chat.say(plan)
         assert question.content.count(b"# Plan\n\n1. Ship") == 1
@@ -367,4 +368,4 @@ async def test_the_documented_exec_recipes_keep_channels_apart(lab, program):
 @pytest.mark.suite("quick")
 async def test_the_guide_and_the_presets_name_the_tested_versions():
     assert {f"{one.npm}@{one.version}" for one in PRESETS.values()} <= set(PACKAGES.values())
-    assert all(package in GUIDE for package in (*PACKAGES.values(), labs.CLAUDE_FOR_NODE_22))
+    assert all(package in GUIDE for package in PACKAGES.values())

@@ -11,8 +11,7 @@ from tests.crash.test_real_agents import PRESETS, share_channels
 from tests.harness.agents.lab import AGENTS, MODEL_URL, AgentLab, write
 
 API = f"{MODEL_URL}/v1"
-CODEX = f"""model = "scripted"
-openai_base_url = "{API}"
+CODEX = f"""openai_base_url = "{API}"
 chatgpt_base_url = "{MODEL_URL}"
 analytics.enabled = false
 """
@@ -20,7 +19,6 @@ analytics.enabled = false
 SETTINGS = {
     ".codex/config.toml": CODEX,
     ".gemini/settings.json": {
-        "model": {"name": "gemini-2.5-flash"},
         "privacy": {"usageStatisticsEnabled": False},
     },
     ".config/opencode/opencode.json": {

@@ -12,13 +12,13 @@ from corral.local.stack.gateway import GATEWAY, SOURCE
 from tests.contract.agents import Chat, house_with, lines
 from tests.crash import test_real_agents as real
 from tests.crash.test_chain_acp import Room
-from tests.crash.test_real_agents import approve_all, lab, runner_for, share_channels
+from tests.crash.test_real_agents import CLAUDES, approve_all, lab, runner_for, share_channels
+from tests.harness.agents.lab import find_preset
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import AGENT, ChainStack
 
 __all__ = ["lab"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-CLAUDES = ("claude", "claude-node22")
 
 
 def in_background(gate, then):
@@ -90,7 +90,7 @@ async def test_claudes_report_is_not_mixed_into_an_overlapping_reply(lab, agent)
 async def test_an_ordinary_session_has_no_late_output_and_goes_idle(lab, agent):
     server = {"command": sys.executable, "args": ["-c", real.MCP_SERVER], "env": {"VAULT": "x"}}
     runner = runner_for(lab, agent) | {"mcp_servers": {"vault": server}}
-    mode = real.CHOICES[agent.removesuffix("-node22")][1]
+    mode = real.CHOICES[find_preset(agent)][1]
     async with house_with(runner, late_output=True) as house:
         share_channels(house.deployment, lab)
         await house.start()

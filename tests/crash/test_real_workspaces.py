@@ -8,16 +8,17 @@ import pytest_asyncio
 from corral.local.stack.cowboy import RUNNER
 from tests.contract.agents import Chat, create_repository, files_of, git, house_with
 from tests.crash.test_real_agents import (
+    CLAUDES,
     EVERY,
     approve_all,
     call,
     runner_for,
     share_channels,
 )
-from tests.harness.agents.lab import AGENTS, AgentLab, write
+from tests.harness.agents.lab import AGENTS, AgentLab, find_preset, write
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-CALL_COST_MICROS = {"claude": 30, "claude-node22": 24}  # of one request to the scripted model
+CALL_COST_MICROS = {"claude": 24, "claude-oldest": 30}  # of one request to the scripted model
 PATCH = """RUN{{apply_patch <<'END'
 *** Begin Patch
 *** Add File: added.txt
@@ -65,7 +66,7 @@ def read_file(agent, path):
         "codex": f"RUN{{{{cat {path}}}}}",
         "gemini": call("read_file", file_path=str(path)),
         "opencode": call("read", filePath=str(path)),
-    }[agent.removesuffix("-node22")]
+    }[find_preset(agent)]
 
 
 def write_file(agent, path, text):
@@ -74,7 +75,7 @@ def write_file(agent, path, text):
         "codex": f"RUN{{{{printf %s '{text}' > {path}}}}} ESCALATE",
         "gemini": call("write_file", file_path=str(path), content=text),
         "opencode": call("write", filePath=str(path), content=text),
-    }[agent.removesuffix("-node22")]
+    }[find_preset(agent)]
 
 
 def edit_file(agent, path, old, new):
@@ -84,14 +85,14 @@ def edit_file(agent, path, old, new):
             "replace", file_path=str(path), old_string=old, new_string=new, instruction="Edit"
         ),
         "opencode": call("edit", filePath=str(path), oldString=old, newString=new),
-    }[agent.removesuffix("-node22")]
+    }[find_preset(agent)]
 
 
 def cost_of(reply):
     return int(reply.fields.get(b"corral_cost_micros", 0))
 
 
-@pytest.mark.parametrize("agent", ["claude", "claude-node22"])
+@pytest.mark.parametrize("agent", CLAUDES)
 async def test_claude_loads_no_notes_unless_the_operator_asks(lab, start, agent):
     # Only the runner sets the switch.
     command = [word for word in runner_for(lab, agent)["command"] if "AUTO_MEMORY" not in word]
@@ -155,7 +156,7 @@ async def test_files_that_were_read_or_written_are_sent_unchanged_or_not_at_all(
     assert reply.content.count(b"was not sent") == 2
 
 
-@pytest.mark.parametrize("agent", ["claude", "claude-node22", "gemini", "opencode"])
+@pytest.mark.parametrize("agent", [*CLAUDES, "gemini", "opencode"])
 async def test_an_edit_begins_with_its_file_and_shows_its_lines_once(start, agent):
     old, new = ("\n".join(f"{word} {n:050}" for n in range(30)) for word in ("old", "new"))
     house, work = await start(agent, allow_always=True)
@@ -210,7 +211,7 @@ async def test_two_conversations_change_one_file_in_their_own_clones(lab, start,
     assert git(source, "status", "--porcelain") == ""
 
 
-@pytest.mark.parametrize("agent", ["claude", "claude-node22"])
+@pytest.mark.parametrize("agent", CLAUDES)
 async def test_claude_obeys_the_sources_local_rules_in_a_clone(lab, start, agent):
     source = lab.root / f"guarded-{agent}"
     project = create_repository(source, relative="hidden", absolute="hidden", other="visible")
@@ -245,7 +246,7 @@ async def test_another_member_cannot_approve_a_way_out_of_plan_mode(start):
     assert b"The mode is **Default" in (await chat.say("!mode", sender="bob")).content
 
 
-@pytest.mark.parametrize("agent", ["claude", "claude-node22"])
+@pytest.mark.parametrize("agent", CLAUDES)
 async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     house, work = await start(agent, {"progress": True})
     chat, earlier = Chat(house), lab.count_requests()
@@ -256,7 +257,7 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
         await house.start(RUNNER)
         costs.append(cost_of(await chat.say(prompt)))
     unit = CALL_COST_MICROS[agent]
-    if agent == "claude":
+    if agent == "claude-oldest":
         assert costs == [unit, unit, 2 * unit, unit]
 
     # The model is called, a tool runs, and the cancel comes during the model's second call.
@@ -270,7 +271,7 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     cancelled, following = await chat.reply(entry), await chat.say("next", sender="bob")
     assert cancelled.outcome == "cancelled"
     costs += [first, cost_of(cancelled), cost_of(following)]
-    if agent == "claude":
+    if agent == "claude-oldest":
         assert cost_of(following) == unit
     # The newer adapter asks for titles in the background, so any later turn may pay for them.
     # It saves its total only if it exits in time, so a request may also go uncharged.

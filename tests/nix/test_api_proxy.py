@@ -12,8 +12,8 @@ import pytest
 from corral.local.servers.wait import until
 from tests.contract.agents import Chat, house_with
 from tests.crash.test_real_agents import share_channels
-from tests.harness import conda, npm
-from tests.harness.agents.lab import MODEL_PORT, AgentLab, write
+from tests.harness import conda
+from tests.harness.agents.lab import MODEL_PORT, AgentLab, install_older
 from tests.nix import hosts
 
 KEY = "sk-real&key/0123456789"
@@ -22,13 +22,6 @@ HEADERS = {
     "gemini": ("X-Goog-Api-Key", KEY, "/v1beta/models/*"),
     "openai": ("Authorization", f"Bearer {KEY}", "/v1/responses"),
 }
-# The programs in nixpkgs, whose `codex-acp` is Zed's. opencode is the same minor version.
-IN_NIXPKGS = (
-    "@agentclientprotocol/claude-agent-acp@0.52.0",
-    "@google/gemini-cli@0.47.0",
-    "@zed-industries/codex-acp@0.13.0",
-    "opencode-ai@1.17.0",
-)
 UPSTREAM = "127.0.0.1:8443"
 CERTIFICATE = (
     "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=mock"
@@ -51,7 +44,7 @@ def caddy():
 
 @pytest.fixture(scope="module")
 def nixpkgs_prefix():
-    return npm.prefix("nixpkgs", *IN_NIXPKGS)
+    return install_older("nixpkgs")
 
 
 @pytest.fixture(scope="module")
@@ -105,20 +98,18 @@ def start_proxy(stack, lab, caddy, host):
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    ("preset", "api", "model"),
+    ("preset", "api"),
     [
-        ("claude", "anthropic", {}),
-        ("codex", "openai", {}),
-        ("gemini", "gemini", {"GEMINI_MODEL": "gemini-2.5-flash"}),
-        ("opencode", "anthropic", {}),
-        ("opencode", "gemini", {}),
-        ("opencode", "openai", {}),
+        ("claude", "anthropic"),
+        ("codex", "openai"),
+        ("gemini", "gemini"),
+        ("opencode", "anthropic"),
+        ("opencode", "gemini"),
+        ("opencode", "openai"),
     ],
 )
 @pytest.mark.parametrize("origin", ["npm", "nixpkgs"])
-async def test_a_preset_needs_only_a_key_file(
-    lab, caddy, nixpkgs_prefix, origin, preset, api, model
-):
+async def test_a_preset_needs_only_a_key_file(lab, caddy, nixpkgs_prefix, origin, preset, api):
     url = f"https://{UPSTREAM}{'/v1' if api == 'openai' else ''}"
     module = f"""{{ services.cowboy.enable = true; services.cowboy.agents.a = {{
       sources.a2a.runner.preset = "{preset}";
@@ -127,9 +118,9 @@ async def test_a_preset_needs_only_a_key_file(
     host = hosts.one(f"[ {module} ]", WANTED)
     runner = json.loads(host["sources"])["sources"]["a2a"]["runner"]
     home = lab.root / f"home-{origin}-{preset}-{api}"
-    write(home / ".codex/config.toml", 'model = "scripted"\n')
+    home.mkdir()
     of_unit = {name: value for name, value in host["run"].items() if "/nix/store" not in value}
-    variables = of_unit | runner["environment"] | model | {"HOME": str(home)}
+    variables = of_unit | runner["environment"] | {"HOME": str(home)}
     assert KEY not in json.dumps(variables)
     # The lab's own keys and addresses are removed.
     first = f"{nixpkgs_prefix}/node_modules/.bin:" if origin == "nixpkgs" else ""

@@ -27,9 +27,19 @@ PACKAGES = {
     "gemini": "@google/gemini-cli@0.72.0",
     "opencode": "opencode-ai@1.19.5",
     "codex-acp": "@agentclientprotocol/codex-acp@2.13.0",
-    "claude-agent-acp": "@agentclientprotocol/claude-agent-acp@0.49.0",  # the last for Node.js 20
+    "claude-agent-acp": "@agentclientprotocol/claude-agent-acp@0.117.1",
 }
-CLAUDE_FOR_NODE_22 = "@agentclientprotocol/claude-agent-acp@0.101.0"
+NODE_VERSION = "22.22.3"
+# Older versions that keep working. nixpkgs' `codex-acp` is Zed's, and its opencode is 1.17.9.
+OLDER_PACKAGES = {
+    "oldest": ("@agentclientprotocol/claude-agent-acp@0.49.0",),
+    "nixpkgs": (
+        "@agentclientprotocol/claude-agent-acp@0.52.0",
+        "@google/gemini-cli@0.47.0",
+        "@zed-industries/codex-acp@0.13.0",
+        "opencode-ai@1.17.0",
+    ),
+}
 ACP_COMMANDS = {
     "codex": ("codex-acp",),
     "claude": ("claude-agent-acp",),
@@ -37,6 +47,7 @@ ACP_COMMANDS = {
     "opencode": ("opencode", "acp"),
 }
 AGENTS = tuple(ACP_COMMANDS)
+OLDER_AGENTS = ("claude-oldest", *(f"{agent}-nixpkgs" for agent in AGENTS))
 MODEL_PORT = 8099  # always free: the namespace is new
 MODEL_URL = f"http://127.0.0.1:{MODEL_PORT}"
 DUMMY_KEY = "dummy-key"
@@ -68,17 +79,28 @@ def install():
     return npm.prefix("agents", *PACKAGES.values())
 
 
-def install_claude_for_node_22():
-    """Return the command line of Claude's newer adapter, on Node.js 22."""
-    node = conda.install("nodejs", "22.22.3", "node")
-    prefix = npm.prefix("claude", CLAUDE_FOR_NODE_22)
-    return str(node), str(prefix / "node_modules/.bin/claude-agent-acp")
+def install_older(versions):
+    """Return the npm prefix with one entry of `OLDER_PACKAGES`."""
+    return npm.prefix(versions, *OLDER_PACKAGES[versions])
+
+
+def find_preset(agent):
+    """Return the preset's name for one of `AGENTS` or `OLDER_AGENTS`."""
+    return agent.partition("-")[0]
+
+
+def find_acp_command(agent):
+    """Return the command line in the lab for one of `AGENTS` or `OLDER_AGENTS`."""
+    preset, _, versions = agent.partition("-")
+    program, *arguments = ACP_COMMANDS[preset]
+    if versions:
+        program = str(install_older(versions) / "node_modules/.bin" / program)
+    return program, *arguments
 
 
 def home_files(work):
     """Configure each agent to use the scripted model, trust `work` and ask before a command."""
     codex = {
-        "model": "scripted",
         "model_provider": "scripted",
         "model_providers.scripted.name": "scripted",
         "model_providers.scripted.base_url": f"{MODEL_URL}/v1",
@@ -106,7 +128,6 @@ def home_files(work):
         },
         ".gemini/settings.json": {
             "general": {"enableAutoUpdate": False},
-            "model": {"name": "gemini-2.5-flash"},
             "privacy": {"usageStatisticsEnabled": False},
             "security": {"auth": {"selectedType": "gemini-api-key"}},
         },
@@ -132,7 +153,7 @@ def write_script(path, *lines):
 
 def system_tool(name):
     found = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin:/sbin")
-    assert found, f"{name} is missing: install util-linux, iproute2 and Node.js"
+    assert found, f"{name} is missing: install util-linux and iproute2"
     return found
 
 
@@ -142,12 +163,14 @@ class AgentLab(contextlib.ExitStack):
     def __init__(self, share=()):
         super().__init__()
         self.prefix = install()
+        self.node = conda.install("nodejs", NODE_VERSION, "node")
         self.root = Path(tempfile.mkdtemp(prefix="lab", dir="/tmp"))  # short, for socket paths
         self.callback(shutil.rmtree, self.root, ignore_errors=True)
         self.home, self.work = self.root / "home", self.root / "shop"
         self.launchers = self.root / "launchers"
         self._log = self.root / "model/requests.jsonl"
-        self._shared = [self.root, ROOT, self.prefix, sys.prefix, sys.base_prefix, *share]
+        programs = [self.prefix.parent, conda.TOOLS, sys.prefix, sys.base_prefix]
+        self._shared = [self.root, ROOT, *programs, *share]
         folders = [self.root / "bin", self.prefix / "node_modules/.bin", "/usr/bin", "/bin"]
         self._environment = ENVIRONMENT | {
             "HOME": str(self.home),
@@ -172,7 +195,7 @@ class AgentLab(contextlib.ExitStack):
         return [str(self.root / "enter"), *map(str, argv)]
 
     def acp(self, agent):
-        return self.command(*ACP_COMMANDS[agent])
+        return self.command(*find_acp_command(agent))
 
     def release(self, gate):
         """Let a reply continue past `HOLD{{gate}}`."""
@@ -240,7 +263,7 @@ class AgentLab(contextlib.ExitStack):
         for name in ("tamq", "cowboy"):
             program = shlex.join([*self._python(), "-m", f"corral.{name}.main"])
             write_script(self.root / "bin" / name, f'exec {program} "$@"')
-        (self.root / "bin/node").symlink_to(system_tool("node"))
+        (self.root / "bin/node").symlink_to(self.node)
 
     def _python(self):
         return ["env", f"PYTHONPATH={ROOT / 'python'}:{ROOT}", sys.executable]

@@ -20,6 +20,9 @@ In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default 
 `WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
 DIRECTORY/requests.jsonl. While DIRECTORY/usage-limit holds a reset time, every request gets its
 vendor's response to a subscription that is used up.
+
+A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
+of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.
 """
 
 import asyncio
@@ -39,6 +42,14 @@ HOLD_MAX_S = 600
 USAGE = {"input_tokens": 1, "output_tokens": 1}
 SHELL_TOOLS = ("Bash", "bash", "run_shell_command")
 WAKE_IDS = {"@MESSAGE": r"tamq ack ([0-9a-f-]{32,})", "@TURN": r"cowboy reply ([^@\s]\S*)"}
+SEARCH_ID = "search"  # starts the id of a `ToolSearch` that the prompt did not ask for
+NESTED_CALL = """
+const names = ALL_TOOLS.map(tool => tool.name).sort((a, b) => a.length - b.length);
+const name = names.find(name => name.endsWith(suffix));
+const result = name ? await tools[name](input) : `no tool ${suffix} among ${names.join(", ")}`;
+text(result.output ?? result);
+"""
+GEMINI_ROUTING = json.dumps({"complexity_reasoning": "Scripted", "complexity_score": 1})
 
 
 @dataclass
@@ -47,7 +58,7 @@ class Response:
 
     chunks: object = ()
     tool: str | None = None
-    arguments: dict = field(default_factory=dict)
+    arguments: dict | str = field(default_factory=dict)
     namespace: str | None = None
     id: str = field(default_factory=lambda: uuid.uuid4().hex)
 
@@ -57,10 +68,14 @@ def transcript(body):
     for message in body.get("messages") or body.get("input") or body.get("contents") or ():
         role = message.get("role")
         if "call_id" in message and "output" in message:
-            yield "tool", json.dumps(message["output"])
+            output = json.dumps(message["output"])
+            running = re.search(r"Script running with cell ID (\w+)", output)
+            yield ("running script", running[1]) if running else ("tool", output)
         elif role in {"user", "assistant", "model", "tool"}:
             content = message.get("content") or message.get("parts") or ()
             parts = [{"text": content}] if isinstance(content, str) else content
+            if any(part.get("tool_use_id", "").startswith(SEARCH_ID) for part in parts):
+                continue
             for part in parts:
                 if "tool_use_id" in part or "functionResponse" in part:
                     yield "tool", json.dumps(part.get("functionResponse") or part.get("content"))
@@ -77,7 +92,11 @@ def is_reminder(text):
 def offered_tools(body):
     """Map each tool's name to its namespace, which only the Responses API has."""
     tools = {}
-    for entry in body.get("tools") or ():
+    entries = list(body.get("tools") or ())
+    for item in body.get("input") or ():
+        if item.get("type") == "additional_tools":
+            entries += item["tools"]
+    for entry in entries:
         if "tools" in entry:
             tools |= {one["name"]: entry["name"] for one in entry["tools"]}
         else:
@@ -102,23 +121,37 @@ def number(directive, prompt):
     return int(found[1]) if found else 0
 
 
-def tool_call(prompt, tools):
+def call_tool(suffix, arguments, body):
+    """Return a call of the tool whose name ends in `suffix`, or the step that leads to it."""
+    tools = offered_tools(body)
+    for name in sorted(tools, key=len):
+        if name.endswith(suffix):
+            return Response(tool=name, arguments=arguments, namespace=tools[name])
+    if "exec" in tools:
+        script = f"const [suffix, input] = {json.dumps([suffix, arguments])};{NESTED_CALL}"
+        return Response(tool="exec", arguments=script, namespace=tools["exec"])
+    # Claude Code lists its deferred tools in a message, one on each line.
+    deferred = re.findall(rf'\\n([\w-]*{suffix})(?=\\n|")', json.dumps(body.get("messages")))
+    if deferred and "ToolSearch" in tools:
+        query = {"query": f"select:{min(deferred, key=len)}"}
+        return Response(tool="ToolSearch", arguments=query, id=SEARCH_ID + uuid.uuid4().hex)
+    return Response([f"no tool {suffix} among {', '.join(tools)}"])
+
+
+def tool_call(prompt, body):
     if call := argument("CALL", prompt):
         suffix, _, arguments = call.partition(" ")
-        for name, namespace in sorted(tools.items(), key=lambda tool: len(tool[0])):
-            if name.endswith(suffix):
-                return Response(tool=name, arguments=json.loads(arguments), namespace=namespace)
-        return Response([f"no tool {suffix} among {', '.join(tools)}"])
+        return call_tool(suffix, json.loads(arguments), body)
     command = argument("RUN", prompt)
     if command is None:
         return None
-    if "exec_command" not in tools:
-        name = next(tool for tool in SHELL_TOOLS if tool in tools)
-        return Response(tool=name, arguments={"command": command, "description": "Scripted"})
+    for name in SHELL_TOOLS:
+        if name in offered_tools(body):
+            return Response(tool=name, arguments={"command": command, "description": "Scripted"})
     arguments = {"cmd": command, "yield_time_ms": 30_000}
     if "ESCALATE" in prompt:
         arguments |= {"sandbox_permissions": "require_escalated", "justification": "Scripted"}
-    return Response(tool="exec_command", arguments=arguments, namespace=tools["exec_command"])
+    return call_tool("exec_command", arguments, body)
 
 
 def reply_chunks(prompt, body, directory):
@@ -181,6 +214,9 @@ def responses_events(response):
         yield {"type": "response.output_item.done", "output_index": 0, "item": item}
     if response.tool:
         item = {"type": "function_call", "call_id": response.id, **openai_function(response)}
+        if isinstance(response.arguments, str):
+            del item["arguments"]
+            item |= {"type": "custom_tool_call", "input": response.arguments}
         if response.namespace:
             item["namespace"] = response.namespace
         yield {"type": "response.output_item.done", "output_index": 1, "item": item}
@@ -234,7 +270,7 @@ class Handler(BaseHTTPRequestHandler):
         if "count" in self.path:
             self.send_json({"input_tokens": 1, "totalTokens": 1})
         elif ":generateContent" in self.path:
-            self.send_json(gemini_event({"text": "{}"}, finishReason="STOP"))
+            self.send_json(gemini_event({"text": GEMINI_ROUTING}, finishReason="STOP"))
         else:
             with contextlib.suppress(ConnectionError):  # a cancelled or killed agent
                 self.converse(body)
@@ -258,11 +294,14 @@ class Handler(BaseHTTPRequestHandler):
         if (limit := directory / "usage-limit").exists():
             self.send_usage_limit(int(limit.read_text()))
             return
-        call = tool_call(text, tools) if role == "user" else None
+        call = tool_call(text, body) if role == "user" else None
+        if role == "running script":  # after 30 s, also of waiting for an approval
+            self.respond(call_tool("wait", {"cell_id": text}, body), body)
+            return
         if role == "tool":
             roles = [author for author, _ in reversed(messages)]
             done = roles[: roles.index("user")].count("tool")
-            call = tool_call(" ".join(prompt.split(" NEXT ")[done:]), tools)
+            call = tool_call(" ".join(prompt.split(" NEXT ")[done:]), body)
         if call is None and (status := number("HTTP", prompt)):
             message = argument("ERROR", prompt) or "scripted failure"
             error = {"type": "invalid_request_error", "message": message}
@@ -276,7 +315,8 @@ class Handler(BaseHTTPRequestHandler):
             self.respond(Response([f"tool result: {text[:400]}"]), body)
         else:
             asyncio.run(at(time.monotonic() + number("DELAY", text) / 1000))
-            if call and call.tool and (explanation := argument("SAY", text)):
+            is_requested = call and call.tool and not call.id.startswith(SEARCH_ID)
+            if is_requested and (explanation := argument("SAY", text)):
                 call.chunks = [explanation]
             self.respond(call or Response(reply_chunks(text, body, directory)), body)
 
