@@ -61,7 +61,7 @@ def parse(
     _check_bridge_flags(parser, given)
     if given.account and given.a2a and flags.names_program(given, command):
         parser.error("--account is for one agent; give each its own account in corral.toml")
-    given.configuration = configure(given, command, file)
+    given.configuration = configure(given, command, file, amends=_amends(given, file, purpose))
     named = A2A_NAME if given.a2a else AGENT_NAME if flags.names_program(given, command) else ""
     given.consents = accounts.list_consents(given, given.configuration.description.accounts, named)
     _check_take_over(parser, given)
@@ -79,6 +79,13 @@ def parse(
     for directory in {agent.directory for agent in agents.values() if not agent.sandbox}:
         location.warn_if_inside(given.dir, directory)
     return given
+
+
+def _amends(given: argparse.Namespace, file: ConfigFile, purpose: Purpose) -> bool:
+    """Whether the flags change saved settings. Other generated files hold only the last trial."""
+    if file.generated:
+        return bool(given.dir == find_service())
+    return bool(given.save) or purpose is Purpose.INSTALL
 
 
 def _read_given_file(given: argparse.Namespace) -> ConfigFile | None:

@@ -97,8 +97,28 @@ def test_install_after_a_trial_means_the_service_and_keeps_its_key(served, trial
 def test_install_with_a_new_agent_says_what_it_replaces(served):
     printed = run("service install -- tac", 1).stderr
     assert "agent scout: tac replaces cat" in printed
+    assert "agents.scout keeps env" in printed
+    edit(served, 'env = ["KEY"]', "")
+    printed = run("service install", 1).stderr
     assert "no agent uses KEY any more" in printed
-    assert "replaces" not in run("service install", 1).stderr
+    assert "replaces" not in printed
+
+
+def test_repeating_install_keeps_an_edit_and_the_saved_variables(served):
+    edit(served, 'env = ["KEY"]', 'env = ["KEY", "OTHER"]  # mine\nturn_timeout_s = 9')
+    text = (served / "corral.toml").read_text()
+    run("service install", 1, OTHER="added")
+    run(f"service install {ACCOUNT} --env KEY -- cat", 1)
+    assert (served / "corral.toml").read_text() == text
+    assert unit_file.read_variables(served).items() >= {("KEY", "saved"), ("OTHER", "added")}
+
+
+def test_repeating_install_keeps_what_other_flags_saved(served):
+    run("service install --late-output --homeserver http://127.0.0.1:1", 1)
+    run(f"service install {ACCOUNT} --env KEY -- cat", 1)
+    text = (served / "corral.toml").read_text()
+    assert "late_output = true" in text
+    assert "homeserver_url" in text
 
 
 def test_install_with_flags_from_another_directory_names_dir(served, tmp_path):

@@ -69,6 +69,11 @@ def list_accounts(tables: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
+def find_holder(tables: Tables, account: str | None) -> str | None:
+    """Return the agent that has this account."""
+    return next((name for name, own in list_accounts(tables).items() if own == account), None)
+
+
 def list_consents(given: argparse.Namespace, accounts: Mapping[str, str], agent: str) -> list[str]:
     """Return the accounts that `--replace-cross-signing` names.
 
@@ -102,12 +107,17 @@ def find_first_person(tables: Tables, agent: object) -> str | None:
 
 
 def apply_flags(
-    tables: Tables, given: argparse.Namespace, named: str | None, remembered: Tables | None
+    tables: Tables,
+    given: argparse.Namespace,
+    named: str | None,
+    remembered: Tables | None,
+    *,
+    amends: bool,
 ) -> None:
-    """Give an account to the `named` agent, or else to the first one.
+    """Give an account to the `named` agent, or else to its holder or the first agent.
 
     `remembered` are the tables of the last start, if the file is generated. `--account` replaces
-    what they say about the account, and the other flags amend it.
+    what they say about the account, unless it `amends` them, and the other flags amend it.
     """
     flags = {flag: value for flag in FLAGS if (value := getattr(given, flag, None))}
     if not list_accounts(tables if remembered is None else remembered) and "account" not in flags:
@@ -116,15 +126,13 @@ def apply_flags(
         return
     bridge, entries = tables.setdefault("bridge", {}), tables.setdefault("agents", {})
     if remembered is None:
-        name = named or next(iter(entries), ECHO)
+        name = named or find_holder(tables, flags.get("account")) or next(iter(entries), ECHO)
         if name != ECHO and named and _is_demo(entries.get(ECHO)):  # it takes the demo's place
             entries[name] = entries.pop(ECHO) | entries[name]
     else:
-        name = _recall_agent(tables, named, remembered, with_account="account" not in flags)
+        with_account = amends or "account" not in flags
+        name = _recall_agent(tables, named, remembered, with_account=with_account)
     _set_account(entries.setdefault(name, {}), bridge, flags)
-    is_a2a_named = any(setting.startswith("display_name=") for setting in given.a2a_setting)
-    if given.a2a and not is_a2a_named:
-        entries[A2A_NAME].pop("display_name", None)  # the account has its own
     is_closed = bridge.get("allowed_senders") or entries[name].get("allowed_senders")
     if "account" in flags and not is_closed:
         raise UsageError(

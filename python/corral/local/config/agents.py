@@ -17,6 +17,7 @@ from corral.bridge.settings import AgentSettings
 from corral.core.errors import ConfigError
 from corral.cowboy import presets, strictjson
 from corral.cowboy.config import McpServer, Runner, SourceConfig, Text
+from corral.local.config.expanded_presets import find_preset, fold_preset, is_complete, read_preset
 from corral.local.config.paths import locate, locate_command
 from corral.local.stack import own_agent
 from corral.local.stack.own_agent import Chat, OwnAgent
@@ -55,6 +56,7 @@ RUNNER_KEYS: Final = frozenset(key for model in RUNNERS.values() for key in mode
 SOURCE_KEYS: Final = frozenset(SourceConfig.model_fields.keys() - _DERIVED)
 BRIDGE_KEYS: Final = frozenset(AgentSettings.model_fields)
 PROGRAM_KEYS: Final = LOCAL_KEYS | RUNNER_KEYS | SOURCE_KEYS
+PROGRAM_NAMING_KEYS: Final = ("command", "preset", "model_url", "model", "kind")
 
 
 def check_keys(table: Iterable[str], known: Collection[str]) -> None:
@@ -66,7 +68,22 @@ def check_keys(table: Iterable[str], known: Collection[str]) -> None:
 
 
 def runs_here(table: Mapping[str, Any]) -> bool:
-    return bool(table.keys() & {"command", "preset", "model_url", "model", "kind"})
+    return bool(table.keys() & PROGRAM_NAMING_KEYS)
+
+
+def read_kind(table: Mapping[str, Any]) -> str:
+    """Return the kind of a valid table's runner, or nothing if the agent does not run here."""
+    if not runs_here(table):
+        return ""
+    return str(table.get("kind", "acp" if "preset" in table else "exec"))
+
+
+def list_inapplicable_keys(table: Mapping[str, Any]) -> list[str]:
+    """Return the keys that only another kind of program has."""
+    foreign = RUNNER_KEYS - LOCAL_KEYS - set(RUNNERS[read_kind(table)].model_fields)
+    if "model_url" not in table:
+        foreign |= {"system"}
+    return [key for key in table if key in foreign]
 
 
 def read_bridge_settings(table: Mapping[str, Any]) -> dict[str, Any]:
@@ -178,14 +195,12 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
     """Return the shortest table that `read_agent` turns into this agent."""
     table: dict[str, Any] = {}
     implied: dict[str, Any] = {"kind": "exec"}
-    for name in presets.load():
-        preset = read_preset(name)
-        if all(agent.runner.get(key) == value for key, value in preset.items()):
-            table["preset"], implied = name, preset
     if agent.chat:
         table |= {key: value for key, value in asdict(agent.chat).items() if value}
         implied["command"] = agent.runner["command"]
     table |= {key: value for key, value in agent.runner.items() if implied.get(key) != value}
+    if (preset := find_preset(table)) and is_complete(table, preset):
+        table = fold_preset(table, preset)
     table["working_directory"] = agent.directory
     optional = {
         "env": list(agent.env),
@@ -196,10 +211,6 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
         "sandbox_writable": list(agent.sandbox_writable),
     }
     return table | dict(agent.source) | {key: value for key, value in optional.items() if value}
-
-
-def read_preset(name: str) -> dict[str, Any]:
-    return presets.load()[name].runner.model_dump(mode="json", exclude_unset=True)
 
 
 def _select(table: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:

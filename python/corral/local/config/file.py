@@ -2,7 +2,7 @@
 
 Until a person edits the file or uses `--save`, each start generates it from what a deployment
 remembers anyway: its last agent and account, and whether it has the demo agent. After that only
-`--save` changes it.
+`--save` changes it. Flags patch its tables: a key that no flag names stays.
 """
 
 import argparse
@@ -12,17 +12,21 @@ import re
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Self
 
 from corral.core import files
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, CorralError
 from corral.local.config import (
     accounts,
     agents,
+    bridge_flags,
     description,
+    expanded_presets,
     flags,
+    hand_edits,
     last_start,
     paths,
     sandboxes,
@@ -88,6 +92,15 @@ def find_path(directory: Path) -> Path:
     return directory / FILE_NAME
 
 
+def check_presets(directory: Path) -> list[Finding]:
+    """Warn of each expanded preset. A start and `--check` report a file that cannot be read."""
+    try:
+        file = ConfigFile.find(directory)
+        return list(expanded_presets.check_agents(file.recall(), file.path))
+    except (CorralError, OSError):
+        return []
+
+
 @dataclass(frozen=True)
 class Configuration:
     """What one start runs. `stored` are the tables without that start's unsaved flags."""
@@ -97,6 +110,7 @@ class Configuration:
     stored: Tables
     tables: Tables
     description: Description
+    flag_lists: hand_edits.FlagLists = field(default_factory=dict)
 
     @property
     def text(self) -> str:
@@ -144,12 +158,15 @@ class Configuration:
                 _create_work_folder(Path(agent.directory))
         sandboxes.store_plans(self.description.agents, self.directory)
         if self.file.generated and (own := self.description.agents.get(agent_host.AGENT_NAME)):
-            own_agent.save(own, self.directory)
+            text = own_agent.format_agent(own)
+            config_files.write_generated(self.directory / own_agent.FILE_NAME, text)
         if save:
             _save(path, self.tables)
         elif self.file.generated:
             text = toml_text.format_tables(_order(self.stored), NAMED_TABLES)
             config_files.write_generated(path, HEADER + text)
+        if save or self.file.generated:
+            hand_edits.record_flag_lists(self.directory, self.flag_lists)
         if not save and self.stored != self.tables:
             _note(f"these options apply to this start only; --save writes them to {path}")
         if path == self.directory / FILE_NAME:
@@ -161,32 +178,89 @@ class Configuration:
             write_private(link, f"{path}\n")
 
 
-def configure(given: argparse.Namespace, command: Sequence[str], file: ConfigFile) -> Configuration:
-    """Apply the command line to the file. Raises `ConfigError` or `UsageError`."""
-    tables, folder = copy.deepcopy(file.tables), file.path.parent
-    with _naming_file(file.path):
-        local = description.read_local_agents(tables, folder, given.dir)
-    name = agent_host.AGENT_NAME
-    if file.generated:
-        agent = flags.read_options(given, command, lambda: last_start.import_agent(given.dir))
-    else:
-        if local and name not in local and not flags.names_program(given, command):
-            name = next(iter(local))  # flags such as --env change the first agent
-        agent = flags.read_options(given, command, lambda: copy.deepcopy(local.get(name)))
-    earlier = agents.read_sandbox_keys(file.recall().get("agents", {}).get(name, {}), folder)
-    agent = flags.apply_sandbox_flags(given, agent, earlier)
-    if agent:
-        flags.set_agent(tables, name, agent, local.get(name))
+def configure(
+    given: argparse.Namespace, command: Sequence[str], file: ConfigFile, *, amends: bool = False
+) -> Configuration:
+    """Apply the command line to the file. Raises `ConfigError` or `UsageError`.
+
+    `amends` says that the result takes the place of saved settings, of which none may be lost.
+    """
+    tables = copy.deepcopy(file.tables)
+    program = flags.read_program(given, command)
+    name = _choose_agent(given, file, has_program=bool(program))
+    if table := _patch_agent(given, file, name, program, amends=amends):
+        tables.setdefault("agents", {})[name] = table
     if getattr(given, "sandbox", None):
         for other, table in tables["agents"].items():
             if not table.get("sandbox"):
                 _note(f"warning: --sandbox applies to {name}; the agent {other} has no sandbox")
-    is_named = flags.names_program(given, command)
-    return combine(given, file, tables, name if is_named else None)
+    lists = {f"agents.{name}.{key}": entries for key, entries in flags.read_lists(given).items()}
+    if given.allow:
+        lists["bridge.allowed_senders"] = given.allow
+    return _combine(given, file, tables, name if program else None, lists, amends=amends)
 
 
-def combine(
-    given: argparse.Namespace, file: ConfigFile, tables: Tables, agent: str | None
+def _choose_agent(given: argparse.Namespace, file: ConfigFile, *, has_program: bool) -> str:
+    """Return the name of the agent that flags such as `--preset` and `--env` change."""
+    with _naming_file(file.path):
+        local = description.read_local_agents(file.tables, file.path.parent, given.dir)
+    holder = accounts.find_holder(file.tables, given.account)
+    if holder and holder in local:
+        return holder
+    if has_program or agent_host.AGENT_NAME in local:
+        return agent_host.AGENT_NAME
+    return next(iter(local), agent_host.AGENT_NAME)
+
+
+def _patch_agent(
+    given: argparse.Namespace, file: ConfigFile, name: str, program: Tables, *, amends: bool
+) -> Tables:
+    """Return the agent's table with the flags applied. It is empty if there is no agent."""
+    old = file.recall().get("agents", {}).get(name, {})
+    table: Tables = copy.deepcopy(old)
+    if file.generated and not program:
+        table = last_start.import_agent_table(given.dir, table)
+    elif file.generated:
+        table = {key: table[key] for key in table if amends and key in agents.PROGRAM_KEYS}
+    if program:
+        saved_to = file.path if amends else None
+        table = flags.patch_program(table, program, name, file.path.parent, saved_to)
+    if table and old.get("sandbox") and (program or not table.get("sandbox")):
+        table |= {key: old[key] for key in own_agent.SANDBOX_KEYS if key in old}
+        if given.sandbox is None:
+            _note("the agent keeps its sandbox; --no-sandbox ends it")
+    named = flags.patch_settings(table, given, merges=amends or not file.generated)
+    named |= {*program, *own_agent.SANDBOX_KEYS, *agents.BRIDGE_KEYS}
+    if table.get("working_directory") == str(Path.cwd()):
+        named.add("working_directory")
+    if program and (kept := [key for key in table if key not in named]):
+        _note(f"agents.{name} keeps {', '.join(kept)} from {file.path}")
+    return table
+
+
+def _patch_matrix_tables(
+    given: argparse.Namespace, file: ConfigFile, tables: Tables, agent: str | None, *, amends: bool
+) -> None:
+    old = (file.recall() if amends else file.tables).get("agents", {}).get(A2A_NAME, {})
+    if given.a2a:
+        table = tables.setdefault("agents", {}).setdefault(A2A_NAME, copy.deepcopy(old))
+        bridge_flags.patch_a2a_agent(table, given, file.path if amends else None)
+    if given.bridge:
+        bridge_flags.apply_bridge_flags(tables, given, agent)
+    remembered = file.recall() if file.generated else None
+    accounts.apply_flags(tables, given, agent, remembered, amends=amends)
+    if given.a2a and not old and not accounts.list_accounts(tables):  # an account has its own name
+        table.setdefault("display_name", A2A_NAME.capitalize())
+
+
+def _combine(
+    given: argparse.Namespace,
+    file: ConfigFile,
+    tables: Tables,
+    agent: str | None,
+    lists: hand_edits.FlagLists,
+    *,
+    amends: bool = False,
 ) -> Configuration:
     """`tables` already have the user's own agent. `agent` is its name, if the flags named it."""
     if file.generated and given.bridge:
@@ -195,8 +269,11 @@ def combine(
     agent = A2A_NAME if given.a2a else agent
     if given.bridge:
         stored.setdefault("bridge", {})
-        flags.apply_bridge_flags(tables, given, agent)
-    accounts.apply_flags(tables, given, agent, file.recall() if file.generated else None)
+    _patch_matrix_tables(given, file, tables, agent, amends=amends)
+    hand_edits.keep_spellings(file.tables, tables, file.path.parent)
+    if amends:
+        recorded = hand_edits.read_flag_lists(given.dir)
+        hand_edits.keep_added_entries(file.tables, tables, lists, recorded, file.path)
     last_start.check_folder(given.dir, tables)
     has_accounts = bool(accounts.list_accounts(tables))
     if file.generated and has_accounts:
@@ -213,16 +290,16 @@ def combine(
     if agent:
         described = replace(described, default_agent=agent)
     described = sandboxes.add_plans(described, given.dir, file.path)
-    return Configuration(given.dir, file, stored, tables, described)
+    return Configuration(given.dir, file, stored, tables, described, lists)
 
 
 def configure_agent(given: argparse.Namespace, agent: OwnAgent | None) -> Configuration:
     """Like `configure`, for options that a program built without the command line."""
     tables: Tables = {}
     if agent:
-        flags.set_agent(tables, agent_host.AGENT_NAME, agent, None)
+        tables["agents"] = {agent_host.AGENT_NAME: agents.describe_agent(agent)}
     file = ConfigFile(given.dir / FILE_NAME, {}, generated=True)
-    return combine(argparse.Namespace(**vars(given) | {"bridge": True}), file, tables, None)
+    return _combine(argparse.Namespace(**vars(given) | {"bridge": True}), file, tables, None, {})
 
 
 def _create_work_folder(folder: Path) -> None:
@@ -240,6 +317,8 @@ def _save(path: Path, tables: Tables) -> None:
     old = "" if is_new else files.read_text(path)
     body = toml_text.update_text(old.removeprefix(HEADER), _order(tables), NAMED_TABLES)
     text = HEADER + body if is_new or old.startswith(HEADER) else body
+    if not is_new and "\r\n" in files.read_text(path, keep_newlines=True):
+        text = text.replace("\n", "\r\n")
     try:
         if any(comment not in text for comment in re.findall(r"#.*", old)):
             write_private(Path(f"{path}.old"), old)

@@ -1,101 +1,31 @@
-"""The flags of `corral up` that change the tables of a `corral.toml`."""
+"""The flags of `corral up` that patch an agent's table in `corral.toml`."""
 
 import argparse
-import json
 import os
 import shlex
-import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
-from corral.cowboy import presets, strictjson
+from corral.cowboy import presets
 from corral.cowboy.config import BACKGROUND_TIMEOUT_MAX_S, AcpRunner
-from corral.local.config import accounts, agents, last_start
-from corral.local.config.description import BRIDGE_DEFAULTS, NAMED_TABLES, REMOVABLE
-from corral.local.config.paths import locate, locate_command, locate_files
+from corral.local.config import agents, expanded_presets, hand_edits, last_start
+from corral.local.config.paths import locate, locate_command
 from corral.local.config.toml_text import Tables
 from corral.local.stack import projects
-from corral.local.stack.bridge import A2A_NAME
-from corral.local.stack.own_agent import SYSTEM_OPTION, Chat, OwnAgent, http_url, set_system_prompt
+from corral.local.stack.own_agent import (
+    SANDBOX_KEYS,
+    SYSTEM_OPTION,
+    OwnAgent,
+    http_url,
+    runs_chat_script,
+    set_system_prompt,
+)
 
-
-def set_agent(tables: Tables, name: str, agent: OwnAgent, previous: OwnAgent | None) -> None:
-    """Describe an agent. An unchanged key keeps its spelling, such as a relative path."""
-    table = tables.setdefault("agents", {}).setdefault(name, {})
-    old, new = agents.describe_agent(previous) if previous else {}, agents.describe_agent(agent)
-    program_keys = {"preset", "command", "model_url", "model", "kind"}
-    if any(old.get(key) != new.get(key) for key in program_keys):
-        old = {}
-        for key in table.keys() & {*agents.PROGRAM_KEYS, "url"}:
-            del table[key]
-    for key in old.keys() - new.keys():
-        table.pop(key, None)
-    table |= {key: value for key, value in new.items() if old.get(key) != value}
-
-
-def apply_bridge_flags(tables: Tables, given: argparse.Namespace, agent: str | None) -> None:
-    """`agent` gets the schedules and webhooks; None leaves them to the file's first agent."""
-    tables.setdefault("bridge", {})
-    if given.synapse_database:
-        tables["synapse_database"] = given.synapse_database
-    if given.a2a:
-        old = tables.setdefault("agents", {}).get(A2A_NAME, {})
-        account = {key: old[key] for key in accounts.AGENT_KEYS if key in old}
-        tables["agents"][A2A_NAME] = account | read_a2a_flags(given)
-    target = {"agent": agent} if agent else {}
-    for name, schedule in getattr(given, "schedule", ()):
-        tables.setdefault("schedules", {}).setdefault(name, {}).update(schedule | target)
-    for name, _, prompt in (pair.partition("=") for pair in getattr(given, "webhook", ())):
-        tables.setdefault("webhooks", {}).setdefault(name, {}).update({"prompt": prompt} | target)
-    declared = {key: set(tables.get(key, ())) for key in NAMED_TABLES}
-    for name, _, value in (pair.partition("=") for pair in getattr(given, "bridge_setting", ())):
-        path = name.split(".")
-        _set_nested(tables if path[0] in NAMED_TABLES else tables["bridge"], path, value)
-    # One that only --bridge-setting declares has the bridge's own default: nobody approves.
-    for key, person in (("schedules", "owner"), ("webhooks", "approver")):
-        members = tables.get(key)
-        for name, table in members.items() if isinstance(members, dict) else ():
-            if name not in declared[key] and isinstance(table, dict):
-                table.setdefault(person, False)
-
-
-def read_a2a_flags(given: argparse.Namespace) -> dict[str, Any]:
-    table: dict[str, Any] = {"url": given.a2a, "display_name": A2A_NAME.capitalize()}
-    if given.a2a_token_file:
-        table["token_file"] = locate(given.a2a_token_file)
-    for name, _, value in (setting.partition("=") for setting in given.a2a_setting):
-        table[name] = value.split() if name == "oauth_scopes" else locate_files(value, keys=[name])
-    return table
-
-
-def _set_nested(table: Tables, path: Sequence[str], text: str) -> None:
-    *parents, key = path
-    for parent in parents:
-        if not isinstance(table.get(parent), dict):
-            table[parent] = {}
-        table = table[parent]
-    try:
-        value = json.loads(text)
-    except ValueError:
-        value = text
-    if isinstance(value, dict) and isinstance(default := BRIDGE_DEFAULTS.get(".".join(path)), dict):
-        value = dict.fromkeys(default) | value  # it replaces the whole default
-    table.pop(key, None)
-    table |= _replace_nulls({key: locate_files(value, keys=path)})
-
-
-def _replace_nulls(table: Tables) -> Tables:
-    replaced: Tables = {}
-    for key, value in table.items():
-        if value is not None:
-            replaced[key] = _replace_nulls(value) if isinstance(value, dict) else value
-        elif key in REMOVABLE:
-            replaced[key] = False
-    return replaced
+_SANDBOX_LISTS: Final = SANDBOX_KEYS[1:]
 
 
 def _parse_command(text: str) -> list[str]:
@@ -149,83 +79,128 @@ def _add_workspace_options(add: Callable[..., object]) -> None:
 
 def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent | None:
     """Return the agent on the command line, else the one saved in `--dir`, else None."""
-    agent = read_options(given, command, lambda: last_start.import_agent(given.dir))
-    agent = apply_sandbox_flags(given, agent, {})
-    if agent is not None:
-        agent.check()
-    return agent
+    if table := read_program(given, command):
+        table["working_directory"] = str(Path.cwd())
+    else:
+        table = last_start.import_agent_table(given.dir, {})
+    patch_settings(table, given, merges=False)
+    if not table:
+        return None
+    late_output = table.pop("late_output", False)
+    agent = agents.read_agent(table, Path.cwd(), Path.cwd())
+    agent.check()
+    return replace(agent, late_output=late_output)
 
 
 def names_program(given: argparse.Namespace, command: Sequence[str]) -> bool:
-    return bool(_read_program(given, command))
+    return bool(read_program(given, command))
 
 
-def read_options(
-    given: argparse.Namespace, command: Sequence[str], saved: Callable[[], OwnAgent | None]
-) -> OwnAgent | None:
-    """Return the agent on the command line, else the `saved` one with the options applied."""
+def patch_program(
+    table: Tables, program: Tables, name: str, folder: Path, saved_to: Path | None
+) -> Tables:
+    """Return the table of the agent `name` with this program, and with its other keys."""
+    copied = expanded_presets.find_preset(table)
+    if copied and not _has_program(table, program, folder):
+        table = expanded_presets.fold_preset(table, copied)
+    if _has_program(table, program, folder):
+        return table
+    replaced = (*agents.PROGRAM_NAMING_KEYS, "url")
+    table = program | {key: value for key, value in table.items() if key not in replaced}
+    invalid = agents.list_inapplicable_keys(table)
+    hand_edits.leave_out(table, invalid, name, "cannot apply to the new program", saved_to)
+    if not saved_to or "working_directory" not in table:
+        table["working_directory"] = str(Path.cwd())
+    return table
+
+
+def _has_program(table: Tables, program: Tables, folder: Path) -> bool:
+    current = table | {"command": locate_command(table.get("command", []), folder)}
+    return all(current.get(key) == value for key, value in program.items())
+
+
+def patch_settings(table: Tables, given: argparse.Namespace, *, merges: bool) -> set[str]:
+    """Set and return the keys that flags name. With `merges`, other projects and servers stay."""
+    settings = _read_acp_settings(given)
+    changes = read_lists(given) | _read_settings(table, given) | settings
+    if (settings or given.allow_mode) and agents.read_kind(table) != "acp":
+        raise UsageError(
+            "each of --permissions, --allow-always, --allow-mode, --background-timeout, "
+            "--mcp-config, --shared-memory and the project options needs --acp or --preset"
+        )
+    for key in changes.keys() & {"projects", "mcp_servers"} if merges else ():
+        changes[key] = _merge_members(table.get(key, {}), changes[key])
+    changes |= _read_sandbox_switch(table, given)
+    table |= changes
+    if not merges and table.get("sandbox") is False:
+        for key in SANDBOX_KEYS:
+            table.pop(key, None)
+    if changes.get("system") == "":
+        del table["system"]
+    return set(changes)
+
+
+def _merge_members(old: Tables, new: Tables) -> Tables:
+    """An MCP server with another address or program does not get the old one's secrets."""
+    merged = dict(old)
+    for name, member in new.items():
+        before = old.get(name, {})
+        is_same = all(before.get(key) == member.get(key) for key in ("url", "command"))
+        merged[name] = before | member if is_same else member
+    return merged
+
+
+def read_lists(given: argparse.Namespace) -> Tables:
+    """Return the agent's lists that repeatable flags name."""
     if any("=" in name for name in given.env):
         raise UsageError(
             "--env takes a name, not NAME=value: other users can read command lines",
             hint="export the variable, or use --env-file",
         )
-    agent = _read_program(given, command) or saved()
-    if given.env or given.env_file:
-        if agent is None:
-            raise UsageError("--env and --env-file need an agent", hint="add: -- COMMAND")
-        env_files = [locate(file) for file in given.env_file]
-        agent = replace(agent, env=given.env, env_files=env_files)
+    lists = {"env": list(given.env), "env_files": [locate(file) for file in given.env_file]}
+    for key in _SANDBOX_LISTS:
+        lists[key] = [locate(path) for path in getattr(given, key, None) or ()]
+    if given.allow_mode:
+        lists["modes"] = [*AcpRunner.model_fields["modes"].default, *given.allow_mode]
+    return {key: entries for key, entries in lists.items() if entries}
+
+
+def _read_settings(table: Tables, given: argparse.Namespace) -> Tables:
+    """Return the settings that are not only for ACP agents."""
+    settings: Tables = {}
+    kind = agents.read_kind(table)
+    if (given.env or given.env_file) and not kind:
+        raise UsageError("--env and --env-file need an agent", hint="add: -- COMMAND")
     if given.late_output:
-        if agent is None:
+        if not kind:
             raise UsageError("--late-output needs an agent", hint="add: -- COMMAND")
-        agent = replace(agent, late_output=True)
+        settings["late_output"] = True
     if (system := getattr(given, "system", None)) is not None:
-        if agent is None or not agent.is_chat:
-            raise UsageError("--system needs --model-url and --model")
-        if agent.chat:
-            agent = agent.with_chat(replace(agent.chat, system=system if system.strip() else ""))
+        if "model_url" in table:
+            settings["system"] = system if system.strip() else ""
+        elif runs_chat_script(table.get("command", ())):
+            settings["command"] = set_system_prompt(table["command"], system)
         else:
-            agent.runner["command"] = set_system_prompt(agent.runner["command"], system)
+            raise UsageError("--system needs --model-url and --model")
     if (transcriber := getattr(given, "transcriber", None)) is not None:
-        if agent is None or "command" not in agent.runner:
+        if kind not in ("exec", "acp"):
             raise UsageError("--transcriber needs an agent", hint="add: -- COMMAND")
-        agent = replace(agent, runner=agent.runner | {"transcriber": transcriber})
-    if settings := _read_acp_settings(given):
-        if agent is None or agent.runner["kind"] != "acp":
-            flags = (
-                "--permissions, --allow-always, --allow-mode, --background-timeout, --mcp-config, "
-                "--shared-memory and the project options"
-            )
-            raise UsageError(f"each of {flags} needs --acp or --preset")
-        agent.runner.update(settings)
-        strictjson.parse(AcpRunner, json.dumps(agent.runner))
-    return agent
+        settings["transcriber"] = transcriber
+    return settings
 
 
-def apply_sandbox_flags(
-    given: argparse.Namespace, agent: OwnAgent | None, earlier: dict[str, Any]
-) -> OwnAgent | None:
-    """A new program keeps the `earlier` sandbox settings: only --no-sandbox ends a sandbox."""
+def _read_sandbox_switch(table: Tables, given: argparse.Namespace) -> Tables:
     wanted = getattr(given, "sandbox", None)
-    lists: dict[str, Any] = {
-        key: [locate(path) for path in paths]
-        for key in ("sandbox_readable", "sandbox_writable")
-        if (paths := getattr(given, key, None))
-    }
-    if agent is None:
-        if wanted or lists:
-            hint = "add --preset, --model-url or -- COMMAND; it cannot confine an --a2a server"
-            raise UsageError("--sandbox needs an agent that Corral starts", hint=hint)
-        return None
-    if earlier and not agent.sandbox:
-        agent = replace(agent, **earlier)
-        if wanted is None:
-            print("up: the agent keeps its sandbox; --no-sandbox ends it", file=sys.stderr)
-    if wanted or (wanted is None and agent.sandbox):
-        return replace(agent, sandbox=True, **lists)
-    if lists:
+    has_paths = any(getattr(given, key, None) for key in _SANDBOX_LISTS)
+    if (wanted or has_paths) and not agents.runs_here(table):
+        hint = "add --preset, --model-url or -- COMMAND; it cannot confine an --a2a server"
+        raise UsageError("--sandbox needs an agent that Corral starts", hint=hint)
+    is_confined = table.get("sandbox") if wanted is None else wanted
+    if has_paths and not is_confined:
         raise UsageError("--sandbox-readable and --sandbox-writable need --sandbox")
-    return replace(agent, sandbox=False, sandbox_readable=(), sandbox_writable=())
+    if wanted or (wanted is False and "sandbox" in table):
+        return {"sandbox": wanted}
+    return {}
 
 
 def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
@@ -236,8 +211,6 @@ def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
         "default_project": given.default_project,
         "shared_memory": given.shared_memory,
     }
-    if given.allow_mode:
-        settings["modes"] = [*AcpRunner.model_fields["modes"].default, *given.allow_mode]
     settings = {key: value for key, value in settings.items() if value}
     if (timeout_s := given.background_timeout) is not None:
         if not 1 <= timeout_s <= BACKGROUND_TIMEOUT_MAX_S:
@@ -256,24 +229,24 @@ def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
     return settings
 
 
-def _read_program(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent | None:
+def read_program(given: argparse.Namespace, command: Sequence[str]) -> Tables:
+    """Return the keys for the program on the command line, if there is one."""
     if given.model_url or given.model:
         if not (given.model_url and given.model):
             raise UsageError("--model-url and --model go together")
         if command or given.preset or given.acp:
             raise UsageError("--model-url cannot be combined with COMMAND, --acp or --preset")
-        chat = Chat(given.model_url, given.model)
-        return OwnAgent({"kind": "exec"}, str(Path.cwd())).with_chat(chat)
-    runner: dict[str, Any] = {}
+        return {"model_url": given.model_url, "model": given.model}
+    program: Tables = {}
     if given.preset:
-        runner = agents.read_preset(given.preset)
-    if command:
-        runner |= {"kind": "exec", "command": locate_command(list(command))}
-    if given.acp or given.preset:
-        if not runner:
+        program["preset"] = given.preset
+    elif given.acp:
+        if not command:
             raise UsageError("--acp needs a command", hint="for example: --acp -- gemini --acp")
-        runner |= {"kind": "acp", "working_directory": str(Path.cwd())}
-    return OwnAgent(runner, str(Path.cwd())) if runner else None
+        program["kind"] = "acp"
+    if command:
+        program["command"] = locate_command(list(command))
+    return program
 
 
 def join_system_option(argv: Sequence[str]) -> list[str]:

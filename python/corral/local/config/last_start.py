@@ -12,9 +12,11 @@ from typing import Any, Final
 from corral.core import files
 from corral.core.errors import ConfigError
 from corral.local.config.accounts import list_accounts
-from corral.local.config.agents import read_preset
+from corral.local.config.agents import PROGRAM_KEYS, describe_agent
 from corral.local.config.description import Description
+from corral.local.config.expanded_presets import find_preset, fold_preset, read_preset
 from corral.local.config.toml_text import Tables
+from corral.local.servers import config_files
 from corral.local.stack.bridge import AGENT_NAME as ECHO
 from corral.local.stack.own_agent import FILE_NAME, SYSTEM_OPTION, Chat, OwnAgent
 
@@ -44,6 +46,24 @@ def import_agent(directory: Path) -> OwnAgent | None:
             if rest in ([], [SYSTEM_OPTION + system]):
                 return agent.with_chat(Chat(url, model, system))
     return agent
+
+
+def import_agent_table(directory: Path, generated: Tables) -> Tables:
+    """Return the last agent's table, which is empty if there is no agent.
+
+    `agent.json` has a preset's values of that time, so it counts only if it may differ from the
+    `generated` table in `corral.toml`.
+    """
+    agent = import_agent(directory)
+    if agent is None:
+        return {}
+    table = {key: value for key, value in generated.items() if key in PROGRAM_KEYS}
+    if table and config_files.is_generated(directory / FILE_NAME):
+        return table
+    table = describe_agent(agent)
+    if (preset := find_preset(table)) and preset == generated.get("preset"):
+        return fold_preset(table, preset)
+    return table
 
 
 def import_tables(directory: Path) -> Tables:

@@ -65,8 +65,7 @@ class OwnAgent:
     @property
     def is_chat(self) -> bool:
         """Also true for a command in which a person names the chat agent's script."""
-        command = self.runner.get("command", ())
-        return any(word.endswith("local/agents/chat.py") for word in command)
+        return runs_chat_script(self.runner.get("command", ()))
 
     @property
     def turn_timeout_s(self) -> int:
@@ -164,6 +163,10 @@ class OwnAgent:
                     yield f"{setting}: {found.text} ({found.hint})"
 
 
+def runs_chat_script(command: Sequence[str]) -> bool:
+    return any(word.endswith("local/agents/chat.py") for word in command)
+
+
 def http_url(text: str) -> str:
     """Validate a URL option."""
     if problem := find_url_problem(text):
@@ -194,9 +197,13 @@ def set_system_prompt(command: Sequence[str], system: str) -> list[str]:
 
 def save(agent: OwnAgent, directory: Path) -> None:
     """Remember the agent, so that messages still queued at the next start reach the same one."""
+    write_private(directory / FILE_NAME, format_agent(agent))
+
+
+def format_agent(agent: OwnAgent) -> str:
     fields = asdict(agent)
     del fields["chat"], fields["sandbox_plan"]
     if not agent.sandbox:  # with these keys, a release that has no sandbox refuses the file
         fields = {key: value for key, value in fields.items() if key not in SANDBOX_KEYS}
     fields["late_output"] |= bool(fields.pop("source").get("late_output"))  # as 0.3 reads it
-    write_private(directory / FILE_NAME, json.dumps(fields, indent=2) + "\n")
+    return json.dumps(fields, indent=2) + "\n"

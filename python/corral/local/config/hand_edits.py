@@ -1,0 +1,95 @@
+"""Keep what a person wrote in `corral.toml` when flags change the same table or list."""
+
+import json
+import os
+import sys
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from corral.core import files
+from corral.core.errors import ConfigError
+from corral.local.config.paths import locate
+from corral.local.config.toml_text import Tables
+from corral.local.servers.redis import write_private
+
+RECORD_NAME: Final = "flag-lists.json"
+FlagLists = dict[str, list[str]]  # the values of repeatable flags, by their setting's dotted key
+
+
+def read_flag_lists(directory: Path) -> FlagLists:
+    """Return the entries that flags have saved. A person has added any other entry."""
+    path = directory / RECORD_NAME
+    return files.read_config(path) if os.access(path, os.F_OK) else {}
+
+
+def record_flag_lists(directory: Path, lists: FlagLists) -> None:
+    if lists:
+        write_private(directory / RECORD_NAME, json.dumps(read_flag_lists(directory) | lists))
+
+
+def keep_added_entries(
+    old: Tables, new: Tables, lists: FlagLists, recorded: FlagLists, path: Path
+) -> None:
+    """Put back the entries that a person added to the `lists`, which flags have replaced."""
+    for setting, given in lists.items():
+        *parents, key = setting.split(".")
+        before = _find_table(old, parents).get(key)
+        if not isinstance(before, list):
+            continue
+        wanted = _respell(given, before, path.parent)
+        saved = _respell(recorded.get(setting, []), before, path.parent)
+        added = [entry for entry in before if entry not in (*wanted, *saved)]
+        entries = wanted + added
+        if added:
+            _note(f"{setting} keeps {', '.join(map(str, added))}; to remove an entry, edit {path}")
+        if removed := [entry for entry in before if entry not in entries]:
+            _note(f"{setting} no longer has {', '.join(removed)}")
+        elif added:
+            entries = before + [entry for entry in wanted if entry not in before]
+        _find_table(new, parents)[key] = entries
+
+
+def keep_spellings(old: Tables, new: Tables, folder: Path) -> None:
+    """Put back each relative path, or one with `~`, that a flag has only made absolute."""
+    for key in old.keys() & new.keys():
+        match old[key], new[key]:
+            case dict(before), dict(after):
+                keep_spellings(before, after, folder)
+            case before, str(after) if key != "command" and _is_same_path(before, after, folder):
+                new[key] = before
+
+
+def leave_out(
+    table: Tables, keys: Collection[str], agent: str, reason: str, saved_to: Path | None
+) -> None:
+    """Leave out an agent's keys for one start. Raises `ConfigError` if a file would lose them."""
+    if not keys:
+        return
+    problem = f"agents.{agent}: {', '.join(keys)} {reason}"
+    if saved_to:
+        raise ConfigError(problem, hint=f"{saved_to} is unchanged; remove that there, and repeat")
+    _note(f"warning: {problem}; this start leaves that out")
+    for key in keys:
+        del table[key]
+
+
+def _find_table(tables: Tables, keys: Sequence[str]) -> Tables:
+    for key in keys:
+        tables = tables.get(key, {})
+    return tables
+
+
+def _respell(entries: Sequence[str], written: Sequence[Any], folder: Path) -> list[str]:
+    return [
+        next((one for one in written if _is_same_path(one, entry, folder)), entry)
+        for entry in entries
+    ]
+
+
+def _is_same_path(written: object, path: str, folder: Path) -> bool:
+    return isinstance(written, str) and locate(written, folder) == path
+
+
+def _note(message: str) -> None:
+    print(f"up: {message}", file=sys.stderr, flush=True)

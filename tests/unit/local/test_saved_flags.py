@@ -1,0 +1,146 @@
+"""Flags patch `corral.toml`: what no flag names stays as the person wrote it."""
+
+import shlex
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from corral.core.errors import ConfigError
+from corral.cowboy import presets
+from corral.local import up_options
+from corral.local.config import file, toml_text
+from corral.local.config.expanded_presets import read_preset
+
+FILE = Path("state/corral.toml")
+ACCOUNT = "--account @bot:corral.test --allow @me:corral.test"
+WITH_ACCOUNTS = """\
+[bridge]
+allowed_senders = [
+  '@me:corral.test',
+  '@friend:corral.test',  # until May
+]
+
+[agents.mirror]
+command = ['rev']
+account = '@mirror:corral.test'
+
+[agents.renamed]  # mine
+preset  = 'claude'
+command = ['~/bin/claude']
+permissions = 'deny'
+working_directory = '~/elsewhere'
+env = ['OTHER', 'KEY']
+env_files = ['~/keys']
+account = '@bot:corral.test'
+account_password_file = '~/password'
+
+[agents.renamed.projects]
+wiki = { path = '~', checkout = 'shared', description = 'Notes' }
+shop.path = '~/shop'
+"""
+WITH_A2A = """\
+[bridge]
+[agents.mirror]
+command = ['rev']
+[agents.agent]
+url = 'http://127.0.0.1:1'
+token_file = 'token'
+display_name = 'Far'
+[webhooks.ci]
+prompt = 'Why?'
+agent = 'mirror'
+"""
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    for name in ("HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    FILE.parent.mkdir()
+
+
+def start(flags):
+    given = up_options.parse(shlex.split(f"--dir state {flags}"), check_agents=False)
+    given.configuration.store(save=given.save)
+    return given.configuration
+
+
+def read_scout():
+    table = tomllib.loads(FILE.read_text())["agents"]["scout"]
+    table.pop("working_directory", None)
+    return table
+
+
+@pytest.mark.parametrize(
+    ("text", "flags"),
+    [
+        (WITH_ACCOUNTS, f"{ACCOUNT} --preset claude --env KEY --project wiki=."),
+        (WITH_ACCOUNTS, f"{ACCOUNT} --password-file password --env-file keys"),
+        (WITH_A2A, "--a2a http://127.0.0.1:1 --webhook ci=Why?"),
+        ("[agents.scout]\r\ncommand = ['../a']\r\nkind = 'acp'\r\n", "-- state/../a"),
+    ],
+    ids=["agent", "paths", "a2a", "crlf"],
+)
+def test_repeated_flags_leave_an_edited_file_as_it_is(text, flags):
+    FILE.write_text(text)
+    start(f"--save {flags}")
+    assert FILE.read_bytes() == text.encode()
+
+
+def test_a_list_flag_replaces_only_what_it_saved(capsys):
+    start(f"--save {ACCOUNT} --allow @gone:corral.test -- cat")
+    FILE.write_text(FILE.read_text().replace('.test"]', '.test", "@friend:corral.test"]'))
+    allowed = start(f"--save {ACCOUNT}").description.bridge["allowed_senders"]
+    assert allowed == ["@me:corral.test", "@friend:corral.test"]
+    assert "allowed_senders keeps @friend:corral.test" in capsys.readouterr().err
+    assert start(ACCOUNT).description.bridge["allowed_senders"] == ["@me:corral.test"]
+
+
+def test_a_new_program_keeps_the_other_keys():
+    start("--save --preset claude --permissions deny --env KEY -- cat")
+    start("--save --preset codex")
+    assert read_scout() == {"preset": "codex", "permissions": "deny", "env": ["KEY"]}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "key"),
+    [
+        ("--preset claude --permissions deny", "-- cat", "permissions"),
+        ("--model-url http://127.0.0.1:1 --model m --system Hi", "--preset claude", "system"),
+        ("--a2a http://127.0.0.1:1 --a2a-token-file t", "--a2a http://127.0.0.1:2", "token_file"),
+    ],
+)
+def test_a_key_that_the_new_program_cannot_have_is_named_and_kept(capsys, old, new, key):
+    start(f"--save {old}")
+    text = FILE.read_text()
+    with pytest.raises(ConfigError, match=f"{key} cannot"):
+        start(f"--save {new}")
+    assert f"{key} =" not in start(new).text
+    assert f"{key} cannot" in capsys.readouterr().err
+    assert FILE.read_text() == text
+
+
+@pytest.mark.parametrize("save", ["", "--save"])
+def test_a_changed_preset_follows_later_defaults(monkeypatch, save):
+    start(f"{save} --preset claude --shared-memory")
+    claude = presets.load()["claude"]
+    runner = claude.runner.model_copy(update={"turn_timeout_s": 77})
+    later = {"claude": claude.model_copy(update={"runner": runner})}
+    monkeypatch.setattr(presets, "load", lambda: later)
+    assert start("").description.agents["scout"].turn_timeout_s == 77
+    assert read_scout() == {"preset": "claude", "shared_memory": True}
+
+
+@pytest.mark.parametrize("name", presets.load())
+def test_an_expanded_preset_is_reported_until_a_preset_is_saved(name):
+    table = read_preset(name) | {"shared_memory": True}
+    del table["turn_timeout_s"]  # as release 0.4 saved it
+    own = {"kind": "acp", "command": table["command"], "environment": {"NO_BROWSER": "1"}}
+    FILE.write_text(toml_text.format_tables({"agents": {"scout": table, "own": own}}, ["agents"]))
+    (found,) = file.check_presets(FILE.parent)
+    assert f'preset = "{name}"' in found.hint
+    start("--save --preset codex")
+    assert read_scout() == {"preset": "codex", "shared_memory": True}
+    assert not file.check_presets(FILE.parent)
