@@ -17,7 +17,10 @@ import sys
 
 PROGRAMS = ("bridge", "cowboy", "gateway", "overview", "tamq")
 # The commands of `corral` that parse their own arguments.
-ARGPARSE = ("demo", "logs", "say", "service install", "service status", "service uninstall", "up")
+ARGPARSE = (
+    *("demo", "logs", "sandbox", "say", "up"),
+    *("service install", "service restart", "service status", "service uninstall"),
+)
 CORE = "errors cli settings logs notify sqlite ids clock backoff metrics crashpoints"
 # Each module of python-api.md, with a pattern for the names that it offers.
 OFFERED = {

@@ -1,9 +1,10 @@
-"""Folders, units and backups of 0.4's `corral up` work after the package is replaced in place.
+"""Folders, units and backups of a release's `corral up` work after an upgrade in place.
 
 Saved commands hold paths into the package, so the release's files must be gone afterwards.
 """
 
 import configparser
+import itertools
 import json
 import shlex
 import shutil
@@ -17,7 +18,8 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.supervisor import left_behind
-from tests.contract.compat.releases import extract_release
+from tests import suites
+from tests.contract.compat.releases import NEWEST, extract_release, list_since, mark_newest
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_account import BOT, accept_chat, alice, ask, bot, server
 from tests.contract.local.test_chat_agent import completion, model_api
@@ -27,6 +29,7 @@ from tests.lint.repository import ROOT
 __all__ = ["alice", "bot", "server"]  # fixtures
 
 COMMIT = "git -c user.name=test -c user.email=test@corral.test commit -q --allow-empty -m"
+CLAIM = f"/user/{BOT}/account_data/corral.deployment"
 CONFIG = """\
 # Written by a person.
 [bridge]
@@ -44,10 +47,15 @@ account_password_file = "password"
 """
 
 
+@pytest.fixture(params=list_since("0.4"))
+def release(request):
+    return request.param
+
+
 @pytest.fixture
-def shell(reachable):
-    """A shell in which 0.4 is installed. Its systemctl starts nothing."""
-    extract_release("0.4", reachable, "python/corral")
+def shell(release, reachable):
+    """A shell in which the release is installed. Its systemctl starts nothing."""
+    extract_release(release, reachable, "python/corral")
     stub = reachable / "bin/systemctl"
     stub.parent.mkdir()
     stub.write_text("#!/bin/sh\nprintf '%s=inactive\\n' ActiveState SubState UnitFileState\n")
@@ -94,11 +102,15 @@ def run_unit(shell):
             address.unlink()
 
 
+def create_project(path):
+    subprocess.run(["git", "init", "-q", path], check=True)
+    subprocess.run([*COMMIT.split(), "first"], cwd=path, check=True)
+
+
 def install_service(shell, url):
     """Return the deployment's directory."""
     folder = shell.folder
-    subprocess.run(["git", "init", "-q", folder / "shop"], check=True)
-    subprocess.run([*COMMIT.split(), "first"], cwd=folder / "shop", check=True)
+    create_project(folder / "shop")
     (folder / "password").write_text(BOT_PASSWORD)
     text = CONFIG.format(person=ALICE, bot=BOT, url=url, python=sys.executable, folder=folder)
     (folder / "corral.toml").write_text(text)
@@ -109,9 +121,16 @@ def install_service(shell, url):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("from_backup", [pytest.param(False, marks=pytest.mark.suite("ci")), True])
+@pytest.mark.parametrize(
+    ("release", "from_backup"),
+    suites.mark_cases(
+        itertools.product(list_since("0.4"), [False, True]),
+        (NEWEST, False),
+        pytest.mark.suite("ci"),
+    ),
+)
 async def test_a_service_keeps_its_account_session_and_clone(
-    shell, server, bot, alice, from_backup
+    release, shell, server, bot, alice, from_backup
 ):
     base, backup = install_service(shell, server.url), str(shell.folder / "backup")
     config = (shell.folder / "corral.toml").read_text()
@@ -124,6 +143,7 @@ async def test_a_service_keeps_its_account_session_and_clone(
         process.kill()
     wait.until(lambda: not left_behind(str(base)), WAIT_S, "the release's processes to exit")
     devices = {one["device_id"] for one in (await bot.call("GET", "/devices"))["devices"]}
+    claim = None if release == "0.4" else await bot.call("GET", CLAIM)
 
     upgrade(shell)
     if from_backup:
@@ -140,6 +160,11 @@ async def test_a_service_keeps_its_account_session_and_clone(
         await ask(alice, room, "!new sh echo kept $(git log --format=%s)", "kept unpushed first")
         assert "1 unpushed commit" in shell.run("clones").stdout
     assert {one["device_id"] for one in (await bot.call("GET", "/devices"))["devices"]} == devices
+    if claim:
+        renewed = await bot.call("GET", CLAIM)
+        assert renewed["deployment"] == claim["deployment"]
+        assert renewed["start"] > claim["start"]
+        assert (renewed["generation"] > claim["generation"]) == from_backup
     assert not alice.client.invited_rooms
     assert history.read_text().count("remember this") == 1
 
@@ -147,6 +172,31 @@ async def test_a_service_keeps_its_account_session_and_clone(
     assert str(base) in shell.run("service", "install", status=1).stdout
     assert 'WORD=a "b"' in shlex.split((base / "service.env").read_text())
     assert (shell.folder / "corral.toml").read_text() == config
+
+
+@pytest.mark.parametrize("release", mark_newest("0.5"))
+def test_a_sandboxed_agent_keeps_its_home_session_choices_and_clone(shell):
+    folder = shell.folder
+    for name in ("home", "work", "sessions"):
+        (folder / name).mkdir()
+    create_project(folder / "shop")
+    user = Shell(folder / "work", shell.env | {"HOME": str(folder / "home")})
+    script = folder / "python/corral/local/testing/acp_scripted.py"
+    agent = (sys.executable, str(script), str(folder / "sessions"))
+    sandbox = ("--sandbox", f"--sandbox-writable={folder}/sessions")
+    with user.up(*sandbox, f"--project=shop={folder}/shop", "--acp", "--", *agent):
+        user.say("!project shop sh echo token >~/login; echo draft | tee notes")
+        user.say("!model large")
+        user.say("!mode plan")
+    upgrade(shell)
+    assert user.run("sandbox", "--", "sh", "-c", "cat ~/login").stdout == "token\n"
+    with user.up():
+        assert "0.25 USD" in user.run("say", "!usage").stdout
+        assert "large plan" in user.run("say", "config").stdout
+        assert "token draft" in user.run("say", "sh cat ~/login notes | xargs").stdout
+        assert "stay behind" not in user.printed
+    assert len(list(folder.glob("sessions/session-*"))) == 1
+    assert not (folder / "home/login").exists()
 
 
 @pytest.mark.parametrize("save", [[], ["--save"]], ids=["remembered", "saved"])

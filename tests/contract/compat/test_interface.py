@@ -15,7 +15,7 @@ from corral.demo import main as demo
 from corral.local import bridge_up, up, up_options
 from corral.local.stack.topology import base_environment
 from tests.contract.compat import interface
-from tests.contract.compat.releases import RELEASES
+from tests.contract.compat.releases import RELEASES, list_since
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.suite("ci")
@@ -31,6 +31,10 @@ SCRIPTS = ("agents/chat.py", "agents/scripted.py", "agents/uppercase.py", "testi
 
 def read_interface(release):
     return json.loads(Path(__file__).with_name(f"interface-{release}.json").read_text())
+
+
+def list_released_settings():
+    return {key for release in list_since("0.4") for key in read_interface(release)["settings"]}
 
 
 @pytest.fixture(params=RELEASES)
@@ -102,7 +106,7 @@ def test_released_parsers_return_the_same_fields():
 
 @pytest.mark.suite("quick")
 def test_released_settings_and_their_choices_exist():
-    assert set(read_interface("0.4")["settings"]) - set(interface.list_settings()) == set()
+    assert list_released_settings() - set(interface.list_settings()) == set()
 
 
 def test_corral_toml_has_its_released_keys(reachable, capsys):
@@ -112,11 +116,12 @@ def test_corral_toml_has_its_released_keys(reachable, capsys):
         up.main(["--check", "--config", str(file), "--dir", str(reachable / "state")])
         return "no such setting" not in capsys.readouterr().err
 
-    settings = "\n".join(read_interface("0.4")["settings"])
+    settings = "\n".join(list_released_settings())
     of_agents = r"^(?:bridge\.agents|sources\.json\.sources)\.\*\.(?:runner\.)?(\w+)$"
     agent_keys = set(re.findall(of_agents, settings, re.MULTILINE))
     agent_keys -= {"stream", "outbox", "group", "consumer", "runner", "command"}
     agent_keys |= {"preset", "model_url", "model", "system", "env", "env_files"}
+    agent_keys |= {"sandbox", "sandbox_readable", "sandbox_writable"}
     top_keys = "demo synapse_database agents schedules webhooks bridge gateway synapse"
     for table, keys in {"": top_keys.split(), "[agents.a]\ncommand = ['rev']": agent_keys}.items():
         assert [key for key in (*keys, "mistyped") if not is_known(table, key)] == ["mistyped"]

@@ -1,4 +1,4 @@
-"""In the same situation, `--json` and the console's API have every key that they had in 0.4."""
+"""In the same situation, `--json` and the console's API have every key of a release since 0.4."""
 
 import asyncio
 import json
@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from corral.local.servers import wait
+from tests.contract.compat.releases import list_since
 from tests.contract.compat.test_stores import ask, release
 from tests.contract.compat.test_upgrade import wait_for_requests
 from tests.contract.local.kit import WAIT_S, Shell
@@ -17,7 +18,7 @@ from tests.harness.console import Console
 
 __all__ = ["release"]  # a fixture
 
-pytestmark = pytest.mark.parametrize("release", ["0.4"], indirect=True)
+pytestmark = pytest.mark.parametrize("release", list_since("0.4"), indirect=True)
 
 FLAGS = ("--bridge", "--webhook=ci=Look", "--schedule=yearly=cron 0 0 29 2 * Report.")
 COMMANDS = {
@@ -72,6 +73,8 @@ def read_deployment(folder, variables):
         for program, lines in COMMANDS.items():
             for line in lines.split(", "):
                 outputs[f"{program} {line}"] = run(program, line.format(job=job))
+        if "dismiss" in shell.run("--help").stdout:  # since 0.5
+            outputs["overview dismiss"] = run("overview", "dismiss --all")
         console = Console(shell.printed)
         for route in ("messages", "status", "activity", "tables"):
             outputs[f"/api/{route}"] = console.get(route)

@@ -21,10 +21,11 @@ from corral.local.servers.matrix_client import shown
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from tests import suites
-from tests.contract.compat.releases import RELEASES, extract_release
+from tests.contract.compat.releases import NEWEST, RELEASES, extract_release, mark_newest
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.crash.tamq_kit import Armed, Pane
 from tests.harness.bridge.homeserver import ready_to_start
+from tests.lint.repository import ROOT
 
 RELEASED_UP = "import sys; from corral.local import up; up.main(sys.argv[2:])"
 
@@ -35,6 +36,21 @@ def release(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("release")
     extract_release(request.param, folder, "python/corral", "examples")
     return str(folder / "python")
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("release", [NEWEST], indirect=True)
+@pytest.mark.parametrize(
+    ("service", "count"), [("bridge", 34), ("cowboy", 3), ("gateway", 9), ("tamq", 2)]
+)
+def test_released_migrations_are_unchanged_and_come_first(release, service, count):
+    def read_migrations(root):
+        files = Path(root).glob(f"corral/{service}/sql/migrations/*.sql")
+        return [file.read_text() for file in sorted(files)]
+
+    released = read_migrations(release)
+    assert len(released) == count
+    assert read_migrations(ROOT / "python")[:count] == released
 
 
 @pytest.mark.parametrize(
@@ -193,11 +209,7 @@ async def approve(shell, question):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "release",
-    suites.mark_cases(["0.2", "0.3", "0.4"], "0.4", pytest.mark.suite("ci")),
-    indirect=True,
-)
+@pytest.mark.parametrize("release", mark_newest("0.2"), indirect=True)
 def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
     ready_to_start()
     base, old, new = open_shells(release, reachable)

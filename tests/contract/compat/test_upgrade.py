@@ -10,6 +10,7 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
+from tests.contract.compat.releases import list_since
 from tests.contract.compat.test_stores import ask, release  # noqa: F401
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.harness.bridge.homeserver import ready_to_start
@@ -81,7 +82,9 @@ async def read_replies(shell):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("release", "version"), [("0.3", "0.3.0"), ("0.4", "0.4.0")], indirect=["release"]
+    ("release", "version"),
+    [(name, f"{name}.0") for name in list_since("0.3")],
+    indirect=["release"],
 )
 def test_a_request_a_schedule_and_a_webhook_finish_and_the_backup_rolls_back(
     release,  # noqa: F811
