@@ -169,10 +169,10 @@ class LookupHandlers:
         )
         clock = self._daemon.clock
         until_s = clock.mono_s() + CANCEL_WAIT_S
-        turn = await engine.find_turn(turn_id)
+        turn = await engine.find_committed_turn(turn_id)
         while turn.state is State.DISPATCHED and clock.mono_s() < until_s:
             await clock.sleep(CANCEL_POLL_S)
-            turn = await engine.find_turn(turn_id)
+            turn = await engine.find_committed_turn(turn_id)
         return {
             "turn_id": turn_id,
             "cancelled": turn.outcome == "cancelled",

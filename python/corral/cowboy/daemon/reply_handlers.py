@@ -51,13 +51,13 @@ class ReplyHandlers:
             )
         outcome, body = parse_reply(request, runner.reply_max_bytes)
         mark = f"reply {hex_id('cowboy/reply/1', turn_id, outcome, body, length=MARK_HEX)}"
-        machine = engine.machine
-        stored = await engine.find_turn(turn_id)
+        stored = await engine.find_committed_turn(turn_id)
         if stored.detail == mark and stored.state not in (State.DISPATCHED, State.INTERRUPTED):
             return {"turn_id": turn_id, "repeated": True, "state": stored.state}
         crashpoint(crashpoints.ANSWER)
 
         def answer() -> None:
+            machine = engine.machine
             turn = machine.turns.by_id.get(turn_id)
             if turn is None or turn.state is not State.DISPATCHED:
                 raise _turn_over_error(turn or stored)

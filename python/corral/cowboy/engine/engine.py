@@ -458,16 +458,21 @@ class Engine:
         return self.ledger.read_notes(NOTES_SHOWN)
 
     def read_turn(self, conn: sqlite3.Connection, incarnation: int, entry: bytes) -> Turn | None:
-        """Read a turn that is no longer in memory from the ledger."""
+        """Read a turn from the ledger."""
         self.ledger.bind(conn)
         return self.ledger.by_entries(incarnation, [entry]).get(entry)
 
     async def find_turn(self, turn_id: str) -> Turn:
         """Return an open or closed turn. Raises `UsageError` if there is none."""
+        return self.machine.turns.by_id.get(turn_id) or await self.find_committed_turn(turn_id)
+
+    async def find_committed_turn(self, turn_id: str) -> Turn:
+        """Return a turn as the ledger has it. Raises `UsageError` if there is none.
+
+        Confirm a change only from this: memory is ahead during a tick, and after one that failed.
+        """
         _, _, epoch, entry = parse_turn_id(turn_id)
-        turn = self.machine.turns.by_id.get(turn_id) or await self.shared.writer.submit(
-            lambda conn: self.read_turn(conn, epoch, entry)
-        )
+        turn = await self.shared.writer.submit(lambda conn: self.read_turn(conn, epoch, entry))
         if turn is None:
             raise UsageError(f"no turn {turn_id}", hint="ended turns are purged after retention_h")
         return turn
