@@ -8,12 +8,14 @@ import pytest
 from aiohttp import web
 
 from corral.bridge import ports
+from corral.bridge.incoming import Refusal
 from corral.bridge.intake import pipeline
+from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.worker.usage_limits import format_when
 from corral.core.sqlfiles import load_sql
 from corral.core.times.recurrence import parse_whole
 from corral.core.wire.usage_limits import describe_limit
-from tests.contract.bridge.ledger.chat import edit
+from tests.contract.bridge.ledger.chat import DIRECT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 
 ACTIVE = "SELECT count(*) FROM bridge_schedules WHERE state = 'active'"
@@ -139,6 +141,29 @@ async def test_access_and_the_message_are_checked_when_it_is_due(chat, change):
     expected = "nothing_to_retry" if change == "deleted" else "sender_not_allowed"
     assert await run_due(chat, command, scout=scout) == expected
     assert len(chat.prompts) == 1
+
+
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize(
+    ("scout", "reason"),
+    [
+        ({"allowed_senders": [BOB]}, "sender_not_allowed"),
+        ({"allowed_rooms": [DIRECT]}, "room_not_allowed"),
+    ],
+)
+async def test_intake_itself_refuses_a_retry_that_has_lost_access(chat, monkeypatch, scout, reason):
+    """The worker checks again, so the outcome alone would not show it."""
+    _, command = await schedule_retry(chat)
+    admitted = []
+    admit = LedgerAdmission.admit
+
+    async def record(admission, incoming):
+        admitted.extend(map(type, incoming.classified))
+        return await admit(admission, incoming)
+
+    monkeypatch.setattr(LedgerAdmission, "admit", record)
+    assert await run_due(chat, command, scout=scout) == reason
+    assert admitted == [Refusal]
 
 
 async def test_a_retry_waits_for_the_homeserver(chat):

@@ -4,6 +4,7 @@ Each line of a prompt is one step:
 
     ask KIND PATH    ask permission for a tool call, and reply with the chosen option
     run COMMAND      likewise, for a command
+    form JSON        ask for a form with these parameters, and reply with the response
     tool KIND PATH   report a completed tool call
     fail KIND PATH   report a failed one
     sh COMMAND       reply with the command's output
@@ -47,13 +48,15 @@ def describe_call(words):
     return {"toolCallId": "call", "title": path, "kind": kind, "locations": [{"path": path}]}
 
 
+def call_client(method, params):
+    send(id="ask", method=method, params=params)
+    return next(one for one in map(json.loads, sys.stdin) if one.get("id") == "ask")["result"]
+
+
 def ask(call):
     options = [{"optionId": kind, "name": kind, "kind": kind} for kind in OPTIONS]
-    send(
-        id="ask", method="session/request_permission", params={"toolCall": call, "options": options}
-    )
-    response = next(one for one in map(json.loads, sys.stdin) if one.get("id") == "ask")
-    choice = response["result"]["outcome"].get("optionId", "cancelled")
+    result = call_client("session/request_permission", {"toolCall": call, "options": options})
+    choice = result["outcome"].get("optionId", "cancelled")
     with open(os.environ["DECISIONS"], "a") as log:  # noqa: PTH123  pathlib is slow to import
         log.write(f"{choice}\n")
     return choice
@@ -66,6 +69,8 @@ def run_step(line, request_id):
             say(ask(describe_call(rest)))
         case "run":
             say(ask(describe_call(f"execute {rest}") | {"rawInput": {"command": rest}}))
+        case "form":
+            say(json.dumps(call_client("elicitation/create", json.loads(rest))))
         case "tool" | "fail":
             update(
                 "tool_call",

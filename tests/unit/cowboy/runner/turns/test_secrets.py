@@ -46,6 +46,24 @@ async def test_replies_files_and_questions_are_redacted(runner):
     assert b"horse" not in question.reply
 
 
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_every_part_of_a_form_is_redacted(runner, is_late):
+    labels = {"title": SECRET, "description": SECRET}
+    fields = {
+        "first": {"type": "string", "oneOf": [{"const": "a", **labels}], **labels},
+        SECRET: {"type": "array", "items": {"enum": [SECRET]}},
+    }
+    form = json.dumps({"message": f"Use {SECRET}?", "requestedSchema": {"properties": fields}})
+    await runner.start(environment=ENVIRONMENT, late_output=is_late)
+    first = await runner.run(f"end\nform {form}" if is_late else f"form {form}")
+    if is_late:
+        first = (await runner.continue_late()).result
+    for question in (first, await runner.answer(first, "1")):
+        assert question.approval
+        assert b"redacted" in question.reply
+        assert b"horse" not in question.reply
+
+
 async def test_late_output_is_redacted(runner):
     await runner.start(environment=ENVIRONMENT, late_output=True)
     await runner.say(f"end\n{SECRET}\nask execute next")

@@ -34,10 +34,28 @@ async def test_an_attempt_never_overlaps_another_or_follows_a_later_one(runner, 
     assert not starts.exists()
 
 
-async def test_a_start_that_cannot_be_recorded_does_not_happen(runner, starts, monkeypatch):
-    def refuse(_record):
-        raise OSError(errno.ENOSPC, "No space left on device")
+def refuse(_record):
+    raise OSError(errno.ENOSPC, "No space left on device")
 
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"kind": "exec", "command": ["cat"]},
+        {"kind": "tamq", "repo": "a", "socket": "/nonexistent"},
+    ],
+    ids=["acp", "exec", "tamq"],
+)
+async def test_a_run_that_cannot_be_recorded_is_not_prepared(runner, monkeypatch, settings):
+    await runner.start(**settings)
+    monkeypatch.setattr(runner.store, "save", refuse)
+    refusal = await runner.prepare("hello")
+    assert isinstance(refusal, Refused)
+    assert "space" in refusal.reason
+
+
+async def test_a_start_that_cannot_be_recorded_does_not_happen(runner, starts, monkeypatch):
     runner.table.handle(prepare_request("t"))
     monkeypatch.setattr(runner.store, "save", refuse)
     runner.table.handle(Go("t", 1))
