@@ -141,9 +141,20 @@ RENAMED = {
     "cowboy.replying": "cowboy.daemon.reply_handlers",
     "cowboy.report": "cowboy.cli.status",
     "cowboy.resubmitting": "cowboy.explain.resubmit",
+    "cowboy.runner.acp.approvals": "cowboy.runner.acp.questions.approvals",
+    "cowboy.runner.acp.background": "cowboy.runner.acp.output.background",
     "cowboy.runner.acp.checkouts": "cowboy.runner.acp.workspaces.checkouts",
+    "cowboy.runner.acp.forms": "cowboy.runner.acp.questions.forms",
+    "cowboy.runner.acp.gemini": "cowboy.vendors.gemini",
+    "cowboy.runner.acp.late_output": "cowboy.runner.acp.output.late_output",
+    "cowboy.runner.acp.mcp": "cowboy.runner.acp.tools.mcp",
     "cowboy.runner.acp.projects": "cowboy.runner.acp.workspaces.projects",
     "cowboy.runner.acp.provenance": "cowboy.runner.acp.workspaces.provenance",
+    "cowboy.runner.acp.questions": "cowboy.runner.acp.questions.open_questions",
+    "cowboy.runner.acp.schedule_server": "cowboy.runner.acp.tools.schedule_server",
+    "cowboy.runner.acp.schedule_tool": "cowboy.runner.acp.tools.schedule_tool",
+    "cowboy.runner.acp.session": "cowboy.runner.acp.session.selectors",
+    "cowboy.runner.acp.settings": "cowboy.runner.acp.session.settings",
     "cowboy.runner.acp.workspace": "cowboy.runner.acp.workspaces.workspace",
     "cowboy.runner.book": "cowboy.runner.active_runs",
     "cowboy.runner.cgroup": "cowboy.runner.supervision.cgroup",
@@ -344,7 +355,7 @@ def _forward(module: ModuleType, name: str) -> object:
 
 
 class _MemberAlias:
-    """The released name of a method or attribute."""
+    """The released name of a method or attribute. The new one may be a path such as `part.name`."""
 
     def __init__(self, module: str, owner: str, old: str, new: str) -> None:
         self._paths = f"{module}.{owner}.{old}", f"{module}.{owner}.{new}"
@@ -352,12 +363,14 @@ class _MemberAlias:
 
     def __get__(self, instance: object, owner: type) -> object:
         _warn(*self._paths, stacklevel=2)
-        member = getattr(owner if instance is None else instance, self._new)
+        holder = owner if instance is None else instance
+        member = functools.reduce(getattr, self._new.split("."), holder)
         return _accept_old_keywords(self._module, member)
 
     def __set__(self, instance: object, value: object) -> None:
         _warn(*self._paths, stacklevel=2)
-        setattr(instance, self._new, value)
+        *parts, name = self._new.split(".")
+        setattr(functools.reduce(getattr, parts, instance), name, value)
 
 
 class _SubclassMember:

@@ -17,19 +17,14 @@ from urllib.parse import quote, unquote
 
 from corral.cowboy.attachments import LABEL_MAX_CHARS, Attachment
 from corral.cowboy.system_prompt import SYSTEM_VARIABLE
+from corral.cowboy.vendors.registry import VENDORS
 
 MASK = b"[redacted]"
 WITHHELD = "it contains one of the agent's secrets"
 SECRET_MIN_CHARS = 8
 PREFIX_SHOWN_MAX_BYTES = 3  # of a secret that unfinished text may end in
 FILE_MAX_BYTES = 64 * 1024
-# Where each agent saves its login: a variable, its default below HOME, and the file in there.
-LOGIN_FILES = (
-    ("CLAUDE_CONFIG_DIR", ".claude", ".credentials.json"),
-    ("CODEX_HOME", ".codex", "auth.json"),
-    ("GEMINI_CLI_HOME", "", ".gemini/oauth_creds.json"),
-    ("XDG_DATA_HOME", ".local/share", "opencode/auth.json"),
-)
+LOGIN_FILES = tuple(file for vendor in VENDORS for file in vendor.login_files)
 
 _SECRET_NAME = re.compile(
     r"(key|token|secret|passw(or)?d|passphrase|credentials?|authorization|cookie|(\A|_)(auth|pass|pat)"
@@ -63,9 +58,7 @@ class Secrets:
         self._public = {*_find_public(json.dumps(settings, default=str))}
         for name, value in environment.items():
             self._public.update(_find_public(f"{name}={value}"))
-        home = Path(environment.get("HOME") or os.path.expanduser("~"))  # noqa: PTH111  never raises
-        for variable, default, name in LOGIN_FILES:
-            self._files.append(Path(environment.get(variable) or home / default, name))
+        self._files += [file.locate_folder(environment) / file.name for file in LOGIN_FILES]
         if directory := environment.get("CREDENTIALS_DIRECTORY"):
             with contextlib.suppress(OSError):
                 self._files += Path(directory).iterdir()

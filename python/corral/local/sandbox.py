@@ -14,18 +14,13 @@ from corral.core.errors import CorralError, UsageError
 from corral.core.http import proxies
 from corral.cowboy import strictjson
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.cowboy.vendors.registry import VENDORS
 from corral.local import hints
 from corral.local.config import sandboxes
 from corral.local.lookup import find_deployment
 from corral.local.stack.own_agent import INHERITED
 
-# The arguments with which each preset's program logs in without a browser.
-LOGINS: Final = {
-    "claude-agent-acp": ("--cli", "auth", "login"),
-    "codex-acp": ("cli", "login", "--device-auth"),
-    "gemini": (),
-    "opencode": ("auth", "login"),
-}
+LOGINS: Final = {vendor.program: vendor.login_arguments for vendor in VENDORS}
 LOGIN_VARIABLES: Final = {"NO_BROWSER": "1", "GEMINI_CLI_TRUST_WORKSPACE": "true"}  # as the presets
 
 

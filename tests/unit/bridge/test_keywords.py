@@ -6,8 +6,8 @@ import pytest
 
 from corral.bridge import keywords
 from corral.core.wire import decisions
-from corral.cowboy.runner.acp.approvals import Permission
 from corral.cowboy.runner.acp.choices import Choice
+from corral.cowboy.runner.acp.questions.approvals import Permission
 
 KINDS = ("allow_once", "allow_always", "reject_once")
 PHRASES = ("Always", "always allow", "Yes, always!", "ok, thank you", "yes。", "👍🏽👍🏽", "yes👍")

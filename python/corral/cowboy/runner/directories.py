@@ -11,7 +11,6 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from corral.core.wire import chats
 from corral.cowboy.attachments import COUNT_MAX, Attachment, AttachmentError
 from corral.cowboy.runner.audio import is_audio
 from corral.cowboy.runner.plan import session_uuid
@@ -35,9 +34,8 @@ class Channel:
     def create(self) -> None:
         _make_private(self.directory)
 
-    def find_place(self, chat: bytes | None) -> "Channel":
+    def find_place(self, place: str) -> "Channel":
         """Return the holder of the records that outlast this channel. Without a place, itself."""
-        place = chats.decode(chat).place
         return Channel(self.directory.parent, f"{self._scope}\n{place}") if place else self
 
     def remove_if_empty(self) -> None:

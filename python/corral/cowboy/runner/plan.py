@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.ids import digest
-from corral.core.wire import chats
 from corral.cowboy.attachments import FIELD_MAX_BYTES
 from corral.cowboy.runner.protocol import PrepareRequest
 
@@ -130,7 +129,7 @@ def run_environment(
     plan: ExecPlan, agent: str, request: PrepareRequest, token: str
 ) -> dict[bytes, bytes]:
     """Return an exec run's environment, except for its directories. Raises `MetadataError`."""
-    chat = chats.decode(request.chat)
+    chat = request.origin
     of_turn = {
         b"CORRAL_TURN_ID": request.turn.encode(),
         b"CORRAL_TURN_TIMEOUT_S": f"{plan.turn_timeout_s:g}".encode(),

@@ -13,7 +13,7 @@ from corral.core.diagnosis.findings import Finding, fault
 from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
-from corral.cowboy.runner.acp import mcp
+from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.rights import find_denial
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.plan import AcpPlan, ExecPlan, Plan, build_search_path

@@ -23,6 +23,7 @@ from enum import StrEnum
 
 from corral.cowboy.runner import frames
 from corral.cowboy.runner.frames import Fields
+from corral.cowboy.runner.request_parts import RequestParts
 
 PROTOCOL_VERSION = 1
 FRAME_MAX_BYTES = 16 * 1024 * 1024
@@ -120,7 +121,7 @@ class Hello:
 
 
 @dataclass(frozen=True, slots=True)
-class PrepareRequest:
+class PrepareRequest(RequestParts):
     """Start a run up to its barrier. Bytes are passed to the run unchanged.
 
     ``waited_ms`` is the time since a dead runner started the same attempt. It is 0 except for a

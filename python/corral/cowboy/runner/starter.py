@@ -211,7 +211,7 @@ class Starter:
         if not request.attachments:
             return False
         if request.source in self._transcribers:
-            return any(map(audio.is_audio, attachments.decode(request.attachments)))
+            return any(map(audio.is_audio, request.attached))
         if isinstance(plan, AcpPlan) or plan.voice.command is not None or request.chat is None:
             return False
         return voice_texts.has_voice_note(request.prompt, request.attachments)
@@ -252,7 +252,7 @@ class Starter:
             raise RefusedError(reason)
         # Validate now: after `go` it is too late to refuse.
         agent_environment(pool.plan, self._agent, request, "")
-        attachments.decode(request.attachments)
+        _ = request.attached
         return pool
 
     def _start_exec(
@@ -293,7 +293,7 @@ class Starter:
         self, request: PrepareRequest, token: str
     ) -> tuple[TurnFiles | None, dict[bytes, bytes]]:
         """Create a run's directories. A run without attachments can do without them."""
-        attached = attachments.decode(request.attachments)
+        attached = request.attached
         reason: str | None = "not set"
         if (root := self._channels) is not None:
             files = TurnFiles(Channel(root, request.session), self._scratch(root), token)

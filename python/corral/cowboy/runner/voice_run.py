@@ -10,11 +10,9 @@ from dataclasses import replace
 
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
-from corral.cowboy import attachments
 from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
 from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.acp.run import AcpRun
-from corral.cowboy.runner.acp.schedule_tool import split_context
 from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.outcome import Cause, notice
 from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunOutcome, RunPhase, RunResult
@@ -84,7 +82,7 @@ class VoiceRun(BaseRun):
             self._report_result()
 
     async def _listen(self, transcriber: Transcriber, on_ready: Callable[[], None]) -> None:
-        files = attachments.decode(split_context(self._request)[0].attachments)
+        files = self._request.files
         deadline_s = mono_s() + transcriber.plan.timeout_s
         hearings: list[Hearing] = []
         stderr = b""

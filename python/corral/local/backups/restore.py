@@ -18,7 +18,7 @@ from corral.backup.paths import DEPLOYMENT
 from corral.backup.restore import RestoreRun, verify_backup
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
-from corral.cowboy.runner.acp.workspaces.safeguards import LOCAL_RULES
+from corral.cowboy.vendors.claude import LOCAL_RULES
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.backups.outside import list_unusable
 from corral.local.config.edited import list_edited

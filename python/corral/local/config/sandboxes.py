@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.errors import ConfigError
-from corral.cowboy.runner.acp import mcp
+from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.repository import follow_git_file
 from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.cowboy.runner.sandbox.layout import TEMPORARY, is_within

@@ -15,7 +15,7 @@ from corral.core.errors import ConfigError, UsageError
 from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
-from corral.cowboy.runner.acp import mcp
+from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.environment import for_runs, read_variables
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.local.servers.redis import write_private

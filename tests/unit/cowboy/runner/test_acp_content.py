@@ -12,10 +12,11 @@ from markdown_it import MarkdownIt
 
 from corral.core.wire import decisions
 from corral.cowboy.redaction import Secrets
-from corral.cowboy.runner.acp import approvals, content
 from corral.cowboy.runner.acp.choices import Choice
-from corral.cowboy.runner.acp.content import IMAGE_MAX_BYTES, Transcript, prompt_blocks
+from corral.cowboy.runner.acp.content import IMAGE_MAX_BYTES, prompt_blocks
 from corral.cowboy.runner.acp.errors import describe_cause
+from corral.cowboy.runner.acp.output.transcript import Transcript
+from corral.cowboy.runner.acp.questions import approvals
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.plan import OutputRules
 from corral.local.testing.acp_scripted import PIXEL_PNG
@@ -182,7 +183,7 @@ async def test_an_answer_selects_only_the_option_that_it_names(names, answer, ch
 
 @pytest.mark.parametrize("attachments_max_bytes", [0, 1000])
 def test_endless_text_keeps_its_end_within_the_limits(monkeypatch, attachments_max_bytes):
-    monkeypatch.setattr(content, "TEXT_MAX_BYTES", 500)
+    monkeypatch.setattr("corral.cowboy.runner.acp.output.transcript.TEXT_MAX_BYTES", 500)
     transcript = Transcript(OutputRules(False, 100, attachments_max_bytes))
     for number in range(1000):
         transcript.update(chunk(f"größer {number}\n"))

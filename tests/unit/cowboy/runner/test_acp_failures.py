@@ -6,7 +6,7 @@ import pytest
 
 from corral.cowboy.runner.acp.errors import ErrorSigns
 from corral.cowboy.runner.acp.reset_times import read_reset
-from corral.cowboy.runner.acp.slash_commands import SlashCommands
+from corral.cowboy.runner.acp.session.slash_commands import SlashCommands
 
 NOW = datetime(2026, 12, 28, 12, 0, 30, tzinfo=UTC)
 

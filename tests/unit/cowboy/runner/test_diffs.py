@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from corral.cowboy.runner.acp.diffs import compare
+from corral.cowboy.runner.acp.tools.diffs import compare
 
 
 def diff_lines(old, new):

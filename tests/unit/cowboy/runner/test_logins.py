@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from corral.cowboy.runner.acp.errors import LoginRequiredError
-from corral.cowboy.runner.acp.logins import configure_codex
-from corral.cowboy.runner.acp.opening import SessionOpener
+from corral.cowboy.runner.acp.session.opening import SessionOpener
 from corral.cowboy.runner.directories import Channel
+from corral.cowboy.vendors.codex import Codex
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ from corral.cowboy.runner.directories import Channel
 )
 def test_codex_keeps_a_given_key_in_memory(tmp_path, program, key, is_ephemeral):
     environment = {b"OPENAI_API_KEY": key, b"CODEX_PATH": b"echo", b"PATH": os.environb[b"PATH"]}
-    configure_codex([program], environment, tmp_path)
+    Codex().prepare_launch([program], environment, tmp_path)
     arguments = subprocess.check_output([environment[b"CODEX_PATH"], "app-server"], env=environment)
     assert (b"cli_auth_credentials_store=ephemeral" in arguments) == is_ephemeral
 

@@ -3,8 +3,8 @@
 import pytest
 from markdown_it import MarkdownIt
 
-from corral.cowboy.runner.acp import tool_calls
-from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.output.transcript import Transcript
+from corral.cowboy.runner.acp.tools import tool_calls
 from corral.cowboy.runner.plan import OutputRules
 
 

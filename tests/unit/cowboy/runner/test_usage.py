@@ -2,7 +2,8 @@
 
 import pytest
 
-from corral.cowboy.runner.acp import session
+from corral.cowboy.runner.acp.session.usage import add_usage, take_unreported
+from corral.cowboy.vendors.registry import find_vendor
 
 CLAUDE = "@agentclientprotocol/claude-agent-acp"
 
@@ -21,16 +22,16 @@ CLAUDE = "@agentclientprotocol/claude-agent-acp"
 )
 def test_a_total_across_restarts(version, processes, charged):
     usage, found = {}, []
-    resets = session.is_cost_reset({"name": CLAUDE, "version": version})
+    resets = find_vendor(CLAUDE, version).resets_cost
     for totals in processes:
         usage |= {"restarted": True, "prompted": True}
         for total in totals:
-            session.add_usage(usage, {"cost": {"amount": total}}, resets=resets)
-            found.append(session.take_unreported(usage))
+            add_usage(usage, {"cost": {"amount": total}}, resets=resets)
+            found.append(take_unreported(usage))
     assert found == charged
 
 
 def test_a_total_that_is_repeated_while_the_session_loads_costs_nothing():
     usage = {"amount": 3, "cost": 3, "restarted": True, "prompted": False}
-    session.add_usage(usage, {"cost": {"amount": 3}})
-    assert session.take_unreported(usage) == 0
+    add_usage(usage, {"cost": {"amount": 3}})
+    assert take_unreported(usage) == 0

@@ -1,6 +1,6 @@
 """The Agent Client Protocol (ACP) runner.
 
-`run` serves one turn, `pool` keeps conversations warm, `conversation` speaks the protocol, and
-`process` contains the agent. `content`, `approvals` and `forms` translate between ACP and messages.
-`late_output` and `background` follow an agent between its turns.
+`run` serves one turn, and `pool` keeps conversations warm. A `conversation` joins parts with
+different lifetimes: a `connection` to one process, its `session`, the latest `prompt`, and the open
+`questions`. What only some agents do is in `corral.cowboy.vendors`.
 """

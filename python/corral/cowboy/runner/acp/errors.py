@@ -6,17 +6,12 @@ from typing import Any
 
 from corral.core.wire.usage_limits import describe_limit
 from corral.cowboy.runner.acp.reset_times import read_reset
-from corral.cowboy.runner.acp.shapes import as_object
 from corral.cowboy.runner.protocol import RunOutcome
+from corral.cowboy.shapes import as_object
+from corral.cowboy.vendors.default import Failure
+from corral.cowboy.vendors.registry import VENDORS, find_vendor
 
 LOGIN = "it needs a valid login or API key"
-_LOGIN_STEPS = {
-    "claude": "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`",
-    "codex": "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user",
-    "gemini": "set GEMINI_API_KEY, or run `gemini` once as the agent's user and log in",
-    "opencode": "set the provider's key, or run `opencode auth login` as the agent's user",
-}
-_ANY_LOGIN_STEP = "set its API key, or log in with the agent's own program as its user"
 _CREDIT = "its model account is out of credit; ask the operator to add some, then send this again"
 _TOO_LONG = (
     "the conversation is too long for the model; send /compact, or /clear to start a new one"
@@ -24,15 +19,12 @@ _TOO_LONG = (
 _LIMIT = "the model's rate or usage limit is reached; send this again later"
 _MODEL = "the model is not available; choose another with !model, or ask the operator"
 _SERVER = "the model's server is overloaded or failing; send this again later"
-# Claude's `errorKind`, and Codex's `codexErrorInfo`.
-_CAUSE_OF_CODE = {
-    "authentication_failed": LOGIN,
-    "billing_error": _CREDIT,
-    "model_not_found": _MODEL,
-    "overloaded": _SERVER,
-    "rate_limit": _LIMIT,
-    "server_error": _SERVER,
-    "usageLimitExceeded": _LIMIT,
+_CAUSE_OF_FAILURE = {
+    Failure.LOGIN: LOGIN,
+    Failure.CREDIT: _CREDIT,
+    Failure.LIMIT: _LIMIT,
+    Failure.MODEL: _MODEL,
+    Failure.SERVER: _SERVER,
 }
 _LIMIT_NAMES = {"five_hour|session limit": "session usage", "seven_day|weekly": "weekly usage"}
 # The first match wins. A subscription's limit comes with an offer of credits.
@@ -70,8 +62,7 @@ class NotFoundError(AgentError):
 
 def describe_login(agent_name: str) -> str:
     """`agent_name` is the name in the agent's response to `initialize`."""
-    steps = (step for name, step in _LOGIN_STEPS.items() if name in agent_name.lower())
-    return f"{LOGIN}; the operator must {next(steps, _ANY_LOGIN_STEP)}"
+    return f"{LOGIN}; the operator must {find_vendor(agent_name).login_step}"
 
 
 def adapt_to_sandbox(error: AgentError) -> AgentError:
@@ -89,35 +80,38 @@ def describe_cause(error: str, agent_name: str) -> str | None:
     return None
 
 
+def describe_failure(method: str) -> str:
+    return f"{method} failed; send this again, or ask the operator, who can see the cause"
+
+
 class ErrorSigns:
     """What an agent's updates say about the failure of one prompt. `time_zone` is its `TZ`."""
 
     def __init__(self, time_zone: str = "") -> None:
-        self.has_failed = False  # Codex still ends the prompt with a clean stop
         self._time_zone = time_zone
-        self._limit: dict[str, Any] = {}
+        self._limit: tuple[str, object] = ("", None)
 
     def update(self, update: dict[str, Any]) -> None:
-        match update.get("_meta"):
-            case {"_claude/rateLimit": dict(limit)}:  # not sent in a process's first prompt
-                self._limit = limit if limit.get("status") == "rejected" else {}
-            case {"codex": {"threadStatus": {"type": "active" | "systemError" as status}}}:
-                self.has_failed = status == "systemError"
+        for vendor in VENDORS:
+            self._limit = vendor.read_limit(update) or self._limit
 
     def describe(self, error: str, data: object, agent_name: str) -> str | None:
         """Like `describe_cause`, but a code in the error's `data` counts before its words."""
-        code = as_object(data).get("errorKind") or as_object(data).get("codexErrorInfo")
-        if code == "usageLimitExceeded" and "Quota exceeded" in error:
-            return _CREDIT  # Codex has the same code for an API account without funds
-        cause = _CAUSE_OF_CODE.get(str(code)) or describe_cause(error, agent_name)
+        failure = classify_error(error, data)
+        cause = _CAUSE_OF_FAILURE[failure] if failure else describe_cause(error, agent_name)
         if cause == _LIMIT:
             return self._describe_limit(error[:4096])
         return describe_login(agent_name) if cause == LOGIN else cause
 
     def _describe_limit(self, error: str) -> str:
-        reset = read_reset(self._limit.get("resetsAt"), error, self._time_zone, datetime.now(UTC))
+        kind, epoch_s = self._limit
+        reset = read_reset(epoch_s, error, self._time_zone, datetime.now(UTC))
         if reset is None:
             return _LIMIT
-        kind = str(self._limit.get("rateLimitType") or error)
-        names = (name for pattern, name in _LIMIT_NAMES.items() if re.search(pattern, kind))
+        names = (name for words, name in _LIMIT_NAMES.items() if re.search(words, kind or error))
         return describe_limit(next(names, "usage"), reset)
+
+
+def classify_error(error: str, data: object) -> Failure | None:
+    failures = (vendor.classify_error(error, as_object(data)) for vendor in VENDORS)
+    return next(filter(None, failures), None)

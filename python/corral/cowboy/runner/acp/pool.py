@@ -7,16 +7,25 @@ from pathlib import Path
 from corral.core import logs
 from corral.core.clock import mono_s
 from corral.core.wire.decisions import EXPIRED
-from corral.cowboy.runner.acp import approvals, questions, session
-from corral.cowboy.runner.acp.conversation import Conversation, Question
-from corral.cowboy.runner.acp.schedule_tool import split_context
+from corral.cowboy.runner.acp.conversation import Conversation
+from corral.cowboy.runner.acp.markdown import format_duration
+from corral.cowboy.runner.acp.output.work_log import WorkStore
+from corral.cowboy.runner.acp.prompt import State
+from corral.cowboy.runner.acp.questions import approvals, open_questions
+from corral.cowboy.runner.acp.questions.open_questions import Question
+from corral.cowboy.runner.acp.questions.unanswered import (
+    EVICTED,
+    EXITED,
+    RESTARTED,
+    Record,
+    Unanswered,
+)
 from corral.cowboy.runner.acp.start_queue import StartQueue
-from corral.cowboy.runner.acp.unanswered import EVICTED, EXITED, RESTARTED, Record, Unanswered
-from corral.cowboy.runner.acp.work_log import WorkStore
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
-from corral.cowboy.runner.acp.workspaces.projects import Projects, parse_order
+from corral.cowboy.runner.acp.workspaces.projects import Projects
 from corral.cowboy.runner.acp.workspaces.provenance import Activity
+from corral.cowboy.runner.chat_commands import COMMANDS
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, Clone, PrepareRequest
@@ -63,9 +72,9 @@ class Pool:
     def leaders(self) -> set[int]:
         """Pids that only their own conversation may reap."""
         return self._checkouts.leaders | {
-            conversation.process.pid
+            conversation.connection.process.pid
             for conversation in (*self._open.values(), *self._closing)
-            if conversation.process
+            if conversation.connection.process
         }
 
     def refusal(self, request: PrepareRequest) -> str | None:
@@ -121,8 +130,8 @@ class Pool:
 
     def release(self, conversation: Conversation) -> None:
         """End a claim and start the approval timeout or the idle timeout."""
-        process = conversation.process
-        if conversation.closing or process is None or process.exited.is_set():
+        connection = conversation.connection
+        if conversation.closing or connection.process is None or connection.has_exited:
             self.retire(conversation)
         else:
             self._set_timer(conversation)
@@ -143,11 +152,13 @@ class Pool:
         if question is not None:
             _log.info("approval_closed", approval=question.id)
             self.unanswered.remove(question.approval_id)
-        uncollected = isinstance(conversation.result, str) and not (question and question.late)
+        uncollected = isinstance(conversation.current.result, str) and not (
+            question and question.late
+        )
         if uncollected and conversation.late.enabled:
             conversation.post_reply_late()
-        else:
-            conversation.undelivered = uncollected
+        elif uncollected:
+            conversation.current.state = State.UNCOLLECTED
         if timer := self._unclaimed.pop(conversation, None):
             timer.cancel()
         task = report_errors(asyncio.create_task(cancel_and_release()))
@@ -208,7 +219,7 @@ class Pool:
         """Return the other conversations that are in the clone which this request will enter."""
         if not self.plan.projects or request.approval is not None:
             return []
-        order = parse_order(request.prompt)
+        order = request.order
         enters = (
             _needs_agent(request)
             if order.project is None
@@ -235,7 +246,7 @@ class Pool:
     ) -> bool:
         if warm.is_outdated():
             return True
-        order = parse_order(request.prompt)
+        order = request.order
         if order.clears or not order.project:
             return order.clears
         return self._projects.locate(channel, request) != warm.workplace.location
@@ -303,15 +314,11 @@ class Pool:
 
     def _ask_late(self, conversation: Conversation) -> None:
         late = conversation.late
-        while conversation.question is None and (
-            request := questions.next_permission(conversation)
-        ):
+        while conversation.question is None and (request := conversation.questions.find_next()):
             late.flush()  # the agent's explanation comes first, and outlives the question
             turn = self.spool.new_id()
-            question = questions.open_question(
-                self.plan, conversation, request, turn, self.spool.send, late=True
-            )
-            result = questions.show_question(self.plan, question)
+            question = conversation.open_question(request, turn, self.spool.send, late=True)
+            result = open_questions.show_question(self.plan, question)
             if result.approval:
                 self._record_question(conversation, question)
             else:
@@ -331,7 +338,7 @@ class Pool:
         late, limit_s = conversation.late, self.plan.background_timeout_s
         late.review()
         if late.working and mono_s() >= late.turn_ended_s + limit_s:
-            after = approvals.format_duration(limit_s)
+            after = format_duration(limit_s)
             self.retire(conversation, f"its limit is {after}; see background_timeout_s")
         else:
             self._set_timer(conversation)
@@ -347,8 +354,7 @@ class Pool:
 
 
 def _needs_agent(request: PrepareRequest) -> bool:
-    """The runner itself answers `!usage`, and a bare `/clear` or `!project`."""
-    text = parse_order(request.prompt).text
-    if not text:
-        return bool(split_context(request)[0].attachments)
-    return session.parse_command(text)[0] != session.USAGE
+    order = request.order
+    if order.command:
+        return COMMANDS[order.command].needs_agent
+    return bool(order.text or request.files)

@@ -15,17 +15,15 @@ from corral.core import logs
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.decisions import FORM_SUFFIX
-from corral.cowboy.runner.acp import crashpoints, questions
-from corral.cowboy.runner.acp.conversation import (
-    DENIAL_SETTLE_S,
-    AgentError,
-    Conversation,
-    Permission,
-    Question,
-)
-from corral.cowboy.runner.acp.forms import Form
+from corral.cowboy.runner.acp import crashpoints
+from corral.cowboy.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
+from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.process import MESSAGE_MAX_BYTES
+from corral.cowboy.runner.acp.questions import open_questions
+from corral.cowboy.runner.acp.questions.approvals import Permission
+from corral.cowboy.runner.acp.questions.forms import Form
+from corral.cowboy.runner.acp.questions.open_questions import Question
 from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.outcome import (
     Cause,
@@ -47,7 +45,7 @@ PROGRESS_INTERVAL_S = 1.0
 PROGRESS_SLOWDOWN = 1.06  # per report
 PROGRESS_INTERVAL_MAX_S = 15.0
 PROGRESS_REPORTS_MAX = 6000  # enough for a day
-WITHDRAWAL_REPEAT_MAX_S = questions.WITHDRAWAL_REPEAT_MAX_S
+WITHDRAWAL_REPEAT_MAX_S = open_questions.WITHDRAWAL_REPEAT_MAX_S
 
 _STOP_NOTES = {
     "max_tokens": "The agent stopped at its token limit.",
@@ -119,7 +117,7 @@ class AcpRun(BaseRun):
 
     async def _run(self, conversation: Conversation) -> None:
         exceeded = self._pool.limits.watch()
-        if process := conversation.process:
+        if process := conversation.connection.process:
             process.stderr_bytes, process.stdout.tail = 0, b""
         result = await self._begin(conversation) or await self._follow(conversation)
         cancelled = result.outcome == RunOutcome.KILLED and self._cause is Cause.KILL
@@ -128,16 +126,16 @@ class AcpRun(BaseRun):
             await self._pool.stop(conversation)
         if result.outcome == RunOutcome.EXIT_NONZERO:
             result = self._after_exit(conversation)
-        if result.outcome in _KEEP_TEXT and conversation.transcript.has_answer:
-            text = conversation.transcript.read_end(self._plan.output.reply_max_bytes)
+        if result.outcome in _KEEP_TEXT and conversation.current.transcript.has_answer:
+            text = conversation.current.transcript.read_end(self._plan.output.reply_max_bytes)
             result = replace(result, reply=text.encode())
         stdout = stderr = b""
-        if process := conversation.process:
+        if process := conversation.connection.process:
             stdout, stderr = process.stdout.tail, process.stderr_tail
             self.stderr_bytes = process.stderr_bytes
-        if isinstance(conversation.result, AgentError):
-            stderr += conversation.result.diagnosis.encode(errors="replace")
-        if conversation.is_payer(self._request):
+        if isinstance(conversation.current.result, AgentError):
+            stderr += conversation.current.result.diagnosis.encode(errors="replace")
+        if conversation.session.settings.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         result = replace(result, work=self._settle_work(conversation, result))
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
@@ -161,17 +159,21 @@ class AcpRun(BaseRun):
         if not self._answers:
             conversation.prompt(request, self._pool.wait_for_closing)
             return None
-        if question is None or mono_s() >= question.expires_at_s or _has_exited(conversation):
+        if (
+            question is None
+            or mono_s() >= question.expires_at_s
+            or conversation.connection.has_exited
+        ):
             return notice(RunOutcome.APPROVAL_EXPIRED)
         pending = question.permission
         if request.sender != question.asker:
             return self._show(question, "Only the person who made the request can answer.\n\n")
         if pending.allowed.done():
             conversation.question = None
-            return _build_reply(questions.WITHDRAWN) if question.late else None
+            return _build_reply(open_questions.WITHDRAWN) if question.late else None
         if request.approval is None:
             return self._show(question, "Please answer by replying to this question.\n\n")
-        if problem := questions.apply_answer(pending, request, self._pool.agent):
+        if problem := open_questions.apply_answer(pending, request, self._pool.agent):
             return self._show(question, f"{problem}\n\n")
         conversation.question = None
         crashpoint(crashpoints.DECIDED)  # the agent gets the response in a later step of the loop
@@ -207,79 +209,84 @@ class AcpRun(BaseRun):
                     await conversation.changed.wait()
         reporter.cancel()
         conversation.secrets.reload()
-        if _has_exited(conversation):
+        if conversation.connection.has_exited:
             await self._pool.stop(conversation)  # its last response may still be in the pipe
-        if isinstance(conversation.result, str):
+        if isinstance(conversation.current.result, str):
             return self._reply(conversation)
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
-        if conversation.result is not None:
-            return notice(conversation.result.outcome, conversation.result.detail)
-        if _has_exited(conversation):
+        if conversation.current.result is not None:
+            return notice(conversation.current.result.outcome, conversation.current.result.detail)
+        if conversation.connection.has_exited:
             return notice(RunOutcome.EXIT_NONZERO)
-        if permission := questions.next_permission(conversation):
+        if permission := conversation.questions.find_next():
             return self._ask(conversation, permission)
         return notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
 
     def _needs_attention(self, conversation: Conversation) -> bool:
         return (
             self.ending
-            or conversation.result is not None
-            or _has_exited(conversation)
-            or questions.next_permission(conversation) is not None
+            or conversation.current.result is not None
+            or conversation.connection.has_exited
+            or conversation.questions.find_next() is not None
         )
 
     async def _report_progress(self, conversation: Conversation) -> None:
         """An unchanged report means that the agent is active, as when it thinks."""
-        reports, last, updates = 0, (b"", b""), conversation.updates
+        reports, last, updates = 0, (b"", b""), conversation.current.updates
         started_s = reported_s = mono_s()
         while self._plan.progress and reports < PROGRESS_REPORTS_MAX:
             delay_s = PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**reports
             await asyncio.sleep(min(delay_s, PROGRESS_INTERVAL_MAX_S))
             conversation.secrets.reload()
-            text, activity = conversation.transcript.progress()
+            text, activity = conversation.current.transcript.progress()
             if mono_s() - started_s >= PROGRESS_INTERVAL_MAX_S:  # most calls end between reports
                 activity = activity or conversation.work.latest.encode()
             is_due = mono_s() - reported_s >= PROGRESS_INTERVAL_MAX_S
-            if (text, activity) != last or (is_due and conversation.updates != updates):
+            if (text, activity) != last or (is_due and conversation.current.updates != updates):
                 reports, last = reports + 1, (text, activity)
-                updates, reported_s = conversation.updates, mono_s()
+                updates, reported_s = conversation.current.updates, mono_s()
                 self._on_progress(Progress(self._request.turn, self._request.attempt, *last))
 
     def _ask(
         self, conversation: Conversation, permission: Permission | Form, *, late: bool = False
     ) -> RunResult:
-        question = questions.open_question(
-            self._plan, conversation, permission, self._request.turn, self._on_progress, late=late
+        question = conversation.open_question(
+            permission, self._request.turn, self._on_progress, late=late
         )
         crashpoint(crashpoints.ASKED)
         return self._show(question)
 
     def _show(self, question: Question, preface: str = "") -> RunResult:
         question.turn = self._request.turn
-        return questions.show_question(self._plan, question, preface)
+        return open_questions.show_question(self._plan, question, preface)
 
     def _reply(self, conversation: Conversation) -> RunResult:
-        transcript, rules = conversation.transcript, self._plan.output
-        if conversation.denied and (
-            conversation.result == "cancelled" or not transcript.has_answer
+        transcript, rules = conversation.current.transcript, self._plan.output
+        if conversation.current.denied and (
+            conversation.current.result == "cancelled" or not transcript.has_answer
         ):
             transcript.note("Permission was denied, and the agent stopped.")
-        elif note := _STOP_NOTES.get(str(conversation.result)):
+        elif note := _STOP_NOTES.get(str(conversation.current.result)):
             transcript.note(note)
         transcript.add_schedule_requests(conversation.schedules.collect())
         text, files = transcript.build_reply()
         if not (text.strip() or files):  # as after /compact
             text = b"Done."[: rules.reply_max_bytes]
-        outcome = RunOutcome.FAILED if conversation.result == "refusal" else RunOutcome.COMPLETED
+        outcome = (
+            RunOutcome.FAILED if conversation.current.result == "refusal" else RunOutcome.COMPLETED
+        )
         return with_attachments(rules, RunResult(outcome, text, "", went=True), files)
 
     def _after_exit(self, conversation: Conversation) -> RunResult:
-        end = conversation.exit
+        end = conversation.connection.exit
         if end.start_error is not None:
             program = PurePath(self._plan.command[0]).name
             return notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
-        if conversation.process is not None and conversation.process.stdout.overflowed:
+        if (
+            conversation.connection.process is not None
+            and conversation.connection.process.stdout.overflowed
+        ):
             detail = f"an ACP message of more than {MESSAGE_MAX_BYTES} bytes"
             return notice(RunOutcome.OUTPUT_INVALID, detail)
         if end.exit_status == 0:
@@ -290,7 +297,3 @@ class AcpRun(BaseRun):
 
 def _build_reply(text: str) -> RunResult:
     return RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True)
-
-
-def _has_exited(conversation: Conversation) -> bool:
-    return conversation.process is not None and conversation.process.exited.is_set()

@@ -2,26 +2,22 @@
 
 import contextlib
 import os
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from corral.cowboy.runner.acp import unanswered
 from corral.cowboy.runner.acp.choices import escape
-from corral.cowboy.runner.acp.content import Transcript
-from corral.cowboy.runner.acp.logins import CODEX_LAUNCHER_NAME
+from corral.cowboy.runner.acp.output.transcript import Transcript
+from corral.cowboy.runner.acp.questions import unanswered
 from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
-from corral.cowboy.runner.acp.workspaces.projects import (
-    DESCRIPTION_RECORD,
-    Location,
-    Order,
-    Projects,
-)
+from corral.cowboy.runner.acp.workspaces.projects import DESCRIPTION_RECORD, Location, Projects
 from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
+from corral.cowboy.vendors.registry import VENDORS
 
 _KEPT = "This conversation keeps the previous one's clone of {project}, which has {work}."
 _KEPT_FOR_AGENT = (
@@ -42,8 +38,9 @@ class Workplace:
         activity: Activity | None = None,
     ) -> None:
         self.location = location or Location("", Path(plan.working_directory or channel.directory))
-        self._displayed = self.location
-        self._channel, self._projects = channel, projects
+        self.attachments = channel.directory / "corral-attachments"
+        self.channel = channel
+        self._projects = projects
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
         self._project = plan.projects.get(self.location.project)
@@ -72,49 +69,71 @@ class Workplace:
     def share_new_files(self) -> contextlib.AbstractContextManager[None]:
         return rights.share_new_files(self._project)
 
-    def prepare_grant(self, sandbox: Sandbox | None, attachments: Path) -> Grant | None:
+    def prepare_grant(self, sandbox: Sandbox | None) -> Grant | None:
         """Return what the conversation's agent sees. Its records are beside these folders."""
         if sandbox is None:
             return None
         if self.workspace is not None:
             self.workspace.hidden = sandbox.list_hidden(Path(os.path.realpath(self.directory)))
+        attachments = self.attachments
         # The runner writes there. As a mount point, it cannot be replaced with a link.
         if attachments.is_symlink():
             attachments.unlink()
         attachments.mkdir(mode=0o700, exist_ok=True)
-        own = self._channel.directory
-        return Grant([self.directory, own, attachments], [own.parent / CODEX_LAUNCHER_NAME])
+        own = self.channel.directory
+        launchers = [own.parent / name for vendor in VENDORS for name in vendor.launchers]
+        return Grant([self.directory, own, attachments], launchers)
 
-    async def refresh_branch(self, order: Order) -> None:
-        """Look up the branch that the reply to a `!project` names."""
-        if self._projects is not None and order.project is not None:
-            self._displayed = await self._projects.find_current(self.location)
+    async def apply_order(
+        self,
+        request: PrepareRequest,
+        transcript: Transcript,
+        room: Callable[[], Awaitable[None]],
+        on_session_end: Callable[[], None],
+    ) -> bool:
+        """Run `/clear` and `!project`, and return whether the request asks for more.
 
-    def list_projects(self, order: Order) -> str | None:
-        """Return the reply to a `!project` that chooses none, or None for any other prompt."""
-        if self._projects is None or order.project is None:
-            return None
-        if self._projects.find_name(order.project):
-            return None
-        return self._projects.format_list(self._displayed, order)
+        If they end the session, the pool has already retired its process.
+        """
+        order = request.order
+        if order.clears:
+            await room()
+            self.channel.clear_session()
+            on_session_end()
+            transcript.add_paragraph("Started a new conversation.")
+        if (projects := self._projects) is not None and order.project is not None:
+            name = projects.find_name(order.project)
+            if not name:
+                current = await projects.find_current(self.location)
+                transcript.add_paragraph(projects.format_list(current, order))
+                return False
+            await room()
+            if await self.enter(transcript):
+                on_session_end()
+            current = await projects.find_current(self.location)
+            projects.record_choice(self.channel, request, name)
+            transcript.add_remark(projects.describe_location(current))
+            if not order.text:
+                self._clear_description()
+        return bool(order.text or request.files) or not (order.clears or order.project)
 
     async def enter(self, transcript: Transcript) -> bool:
         """Prepare the directory before the agent starts. Return whether that ends a session."""
         if self._projects is None:
             return False
         if self.location.branch and self._holding is None:
-            self._holding = await self._projects.take_over(self._channel, self.location)
+            self._holding = await self._projects.take_over(self.channel, self.location)
             self.location = self.location._replace(branch=self._holding.branch)
             if work := self._holding.news:
                 transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
-        note = await self._projects.prepare(self._channel, self.location)
-        description = self._channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
+        note = await self._projects.prepare(self.channel, self.location)
+        description = self.channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
         if description and self._described_in is not transcript:
             transcript.add_remark(f"({description})")
             self._described_in = transcript
         if note:
             transcript.note(note)
-        ended = self._projects.record(self._channel, self.location)
+        ended = self._projects.record(self.channel, self.location)
         if ended:
             transcript.add_paragraph("Started a new conversation.")
         return ended
@@ -122,24 +141,17 @@ class Workplace:
     def take_notes(self) -> str:
         """Return what the agent must be told before its next prompt, if anything."""
         self._clear_description()
-        notes = [unanswered.take_note(self._channel)]
+        notes = [unanswered.take_note(self.channel)]
         if self._holding is not None and self._holding.news:
             notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))
             self._holding = self._holding._replace(news="")
-            lineage = Lineage(self._channel, self.location.first_session)
+            lineage = Lineage(self.channel, self.location.first_session)
             with contextlib.suppress(OSError):  # on a full disk, the next process is told again
                 lineage.write_holding(self.location.project, self._holding)
         return "\n\n".join(filter(None, notes))
-
-    def confirm_choice(self, request: PrepareRequest, order: Order, transcript: Transcript) -> None:
-        if self._projects is not None and (name := self._projects.find_name(order.project)):
-            self._projects.record_choice(self._channel, request, name)
-            transcript.add_remark(self._projects.describe_location(self._displayed))
-            if not order.text:
-                self._clear_description()
 
     def _clear_description(self) -> None:
         if self._described_in is not None:
             self._described_in = None
             with contextlib.suppress(OSError):  # on a full disk, it is repeated
-                self._channel.write_record(DESCRIPTION_RECORD, {}, flush=False)
+                self.channel.write_record(DESCRIPTION_RECORD, {}, flush=False)

@@ -3,9 +3,9 @@
 import pytest
 
 from corral.core.wire.chats import Chat
-from corral.cowboy.runner.acp.allowances import Allowances
-from corral.cowboy.runner.acp.approvals import Permission
 from corral.cowboy.runner.acp.choices import Choice
+from corral.cowboy.runner.acp.questions.allowances import Allowances
+from corral.cowboy.runner.acp.questions.approvals import Permission
 
 MAKE, ANSWER = "run make", "Yes, every time"
 CLAUDE = {"command": "make", "description": "Build"}

@@ -7,7 +7,7 @@ import pytest
 
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment
-from corral.cowboy.runner.acp.approvals import Permission, list_options
+from corral.cowboy.runner.acp.questions.approvals import Permission, list_options
 from corral.cowboy.runner.protocol import CHANNEL_BUSY, Kill
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.world import WAIT_S, shell

@@ -7,7 +7,7 @@ import pytest
 
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment
-from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.plan import OutputRules
 from corral.local.servers.wait import until_true

@@ -6,7 +6,8 @@ from pathlib import Path
 
 from corral.core.clock import mono_s
 from corral.cowboy.late import RateLimit
-from corral.cowboy.runner.acp import late_output, pool
+from corral.cowboy.runner.acp import pool
+from corral.cowboy.runner.acp.output import late_output
 from corral.cowboy.runner.protocol import Forget, Late
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.world import WAIT_S

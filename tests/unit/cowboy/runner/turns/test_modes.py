@@ -3,8 +3,8 @@
 import pytest
 
 from corral.core.wire import chats
-from corral.cowboy.runner.acp import late_output
-from corral.cowboy.runner.acp.mode_locks import is_as_strict
+from corral.cowboy.runner.acp.output import late_output
+from corral.cowboy.runner.acp.session.mode_locks import is_as_strict
 
 
 async def read_mode(runner, **fields):

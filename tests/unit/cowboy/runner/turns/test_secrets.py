@@ -5,7 +5,7 @@ import json
 import pytest
 
 from corral.cowboy.redaction import Secrets
-from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.plan import OutputRules
 from tests.unit.cowboy.runner.turns.test_approvals import VOICE_NOTE
 from tests.unit.cowboy.runner.world import shell

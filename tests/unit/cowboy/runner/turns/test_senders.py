@@ -22,6 +22,6 @@ async def test_background_work_stays_its_starters_when_somebody_else_writes(runn
 
 
 async def test_a_sentence_that_starts_with_a_command_does_not_run_it(runner, monkeypatch):
-    monkeypatch.setattr("corral.cowboy.runner.acp.slash_commands.LIST_WAIT_S", 0)
+    monkeypatch.setattr("corral.cowboy.runner.acp.session.slash_commands.LIST_WAIT_S", 0)
     await runner.start()
     assert await runner.say("/logout returns 500") == "Message: /logout returns 500"

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from corral.cowboy.runner.acp import unanswered
+from corral.cowboy.runner.acp.questions import unanswered
 from corral.cowboy.runner.protocol import AGENT_BUSY, Kill, Progress
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.world import AGENT, WAIT_S

@@ -6,7 +6,6 @@ linked worktrees store absolute paths. One conversation at a time holds each clo
 
 from typing import NamedTuple
 
-from corral.core.wire import chats
 from corral.cowboy.domain import session_id
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.protocol import PrepareRequest
@@ -28,7 +27,7 @@ def find_first_session(agent: str, channel: Channel, request: PrepareRequest) ->
     """Return the session that began the channel's lineage, or nothing if it began with this one."""
     if channel.has_record(_FIRST_RECORD) or channel.has_record(PROJECT_RECORD):
         return _read_first(channel)  # a session's directory never changes
-    named = chats.decode(request.chat).lineage
+    named = request.origin.lineage
     if not named:
         return ""
     session = session_id(agent, request.source, named.encode())

@@ -5,7 +5,6 @@ finds it. Agents store a session under its directory, so another project is anot
 """
 
 import os
-import re
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,7 +12,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.cowboy.config import DEFAULT_PROJECT
-from corral.cowboy.runner.acp import crashpoints, session
+from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
@@ -26,20 +25,12 @@ from corral.cowboy.runner.acp.workspaces.lineage import (
     name_branch,
 )
 from corral.cowboy.runner.acp.workspaces.rights import find_denial
+from corral.cowboy.runner.chat_commands import Order
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 
 DESCRIPTION_RECORD = "clone-description"  # until a reply has it; the first start may fail
-_COMMAND = re.compile(rb"\s*!projects?(?:\s+(\S+))?(?:\s+|\Z)", re.IGNORECASE)
-
-
-class Order(NamedTuple):
-    """A parsed prompt. `project` is None without `!project`, and empty if that names none."""
-
-    clears: bool
-    project: str | None
-    text: bytes
 
 
 class Location(NamedTuple):
@@ -49,16 +40,6 @@ class Location(NamedTuple):
     directory: Path
     branch: str = ""
     first_session: str = ""  # of the lineage, if the conversation has replaced another
-
-
-def parse_order(prompt: bytes) -> Order:
-    clears, text = session.split_clear(prompt)
-    match = _COMMAND.match(text)
-    if match is None:
-        return Order(clears, None, text)
-    clears_after, text = session.split_clear(text[match.end() :])
-    name = (match[1] or b"").decode(errors="replace").rstrip(":,")
-    return Order(clears or clears_after, name, text)
 
 
 class Projects:
@@ -77,7 +58,7 @@ class Projects:
 
     def locate(self, channel: Channel, request: PrepareRequest) -> Location:
         """Return where this request runs."""
-        order = parse_order(request.prompt)
+        order = request.order
         first = find_first_session(self._agent, channel, request)
         lineage = Lineage(channel, first)
         name = self.find_name(order.project)
@@ -151,7 +132,7 @@ class Projects:
 
     def record_choice(self, channel: Channel, request: PrepareRequest, name: str) -> None:
         """Store a sender's choice for the chat's later conversations."""
-        if (place := channel.find_place(request.chat)) is not channel:
+        if (place := channel.find_place(request.origin.place)) is not channel:
             channel.create()  # and its parent
             place.write_record(PROJECT_RECORD, {"name": name}, flush=True)
         crashpoint(crashpoints.PROJECT_CHOSEN)
@@ -198,7 +179,7 @@ class Projects:
             return name
         if channel.has_record("session") and not clears:  # it began outside any project
             return ""
-        if name := _read_name(channel.find_place(request.chat)):
+        if name := _read_name(channel.find_place(request.origin.place)):
             return name
         # The default has changed since, or a room upgrade has changed the place.
         name = lineage.read_latest_project()

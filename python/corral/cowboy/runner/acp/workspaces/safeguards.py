@@ -8,23 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from corral.cowboy.runner.acp.choices import escape
-from corral.cowboy.runner.acp.shapes import as_object
 from corral.cowboy.runner.acp.workspaces.repository import Repository, resolve
+from corral.cowboy.shapes import as_object
+from corral.cowboy.vendors.claude import LOCAL_RULES, SHARED_RULES
+from corral.cowboy.vendors.registry import VENDORS
 
-LOCAL_RULES = ".claude/settings.local.json"
-_SHARED_RULES = ".claude/settings.json"
 _RULE_KINDS = ("deny", "ask")
-_OTHER_AGENT_FILES = (
-    ".codex/config.toml",
-    ".codex/rules",
-    ".gemini/policies",
-    ".gemini/settings.json",
-    ".geminiignore",
-    ".mcp.json",
-    "CLAUDE.local.md",
-    "opencode.json",
-    "opencode.jsonc",
-)
+_OTHER_AGENT_FILES = sorted(name for vendor in VENDORS for name in vendor.project_files)
 _EXTERNAL_HOOKS = ".git/corral-hooks"  # not `.git/hooks`, which such hooks often call in turn
 _HOOK = re.compile(r"(pre|post)-[a-z-]+|[a-z-]+-msg|reference-transaction|sendemail-validate")
 _UNUSED_HOOK = re.compile(r".*\.sample|(pre|post|proc)-receive|(post-)?update|\.git")
@@ -62,7 +52,7 @@ class Safeguards:
 
     def copy_rules(self) -> None:
         """Add Claude's deny and ask rules that are not committed. Allow rules stay behind."""
-        files = [(self._source.path, _SHARED_RULES), (self._source.path, LOCAL_RULES)]
+        files = [(self._source.path, SHARED_RULES), (self._source.path, LOCAL_RULES)]
         main = self._source.common_directory
         if main != self._source.git_directory and main.name == ".git":
             files.append((main.parent, LOCAL_RULES))

@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from corral.cowboy.attachments import Attachment, AttachmentError
-from corral.cowboy.runner.acp.tool_calls import list_paths
+from corral.cowboy.runner.acp.tools.tool_calls import list_paths
 from corral.cowboy.runner.acp.workspaces.provenance import Provenance
 
 INSTRUCTIONS = (

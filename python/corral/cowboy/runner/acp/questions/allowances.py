@@ -11,9 +11,10 @@ from functools import partial
 from typing import Any, Final
 
 from corral.cowboy.redaction import MASK
-from corral.cowboy.runner.acp.approvals import Permission
-from corral.cowboy.runner.acp.late_output import is_from_subagent
-from corral.cowboy.runner.acp.shapes import as_list, as_object
+from corral.cowboy.runner.acp.questions.approvals import Permission
+from corral.cowboy.shapes import as_list, as_object
+from corral.cowboy.vendors.default import Mark
+from corral.cowboy.vendors.registry import has_mark
 
 _CALL_IDS: Final = ("call_id", "turn_id")
 _QUOTES: Final = re.compile(r"""['"\\]""")
@@ -41,7 +42,7 @@ class Allowances:
         if update.get("sessionUpdate") == "tool_call":  # some models reuse an id
             self._inputs.pop(call_id, None)
         self._inputs.setdefault(call_id, {}).update(as_object(update.get("rawInput")))
-        if is_from_subagent(update):
+        if has_mark(update, Mark.SUBAGENT):
             self._delegated.add(call_id)
         if _may_change_directory(update):
             self._moving.add(call_id)
@@ -84,6 +85,6 @@ class Allowances:
 
 def _may_change_directory(call: Mapping[str, Any]) -> bool:
     arguments = as_object(call.get("rawInput"))
-    if call.get("title") in ("EnterWorktree", "ExitWorktree") or arguments.get("isolation"):
+    if has_mark(call, Mark.DIRECTORY_CHANGE):
         return True
     return _MOVES.search(_QUOTES.sub("", str(arguments.get("command")))) is not None

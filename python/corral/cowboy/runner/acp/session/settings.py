@@ -5,19 +5,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from corral.core.crashpoints import crashpoint
-from corral.core.wire import chats
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.choices import escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError
-from corral.cowboy.runner.acp.mode_locks import ModeLocks, is_as_strict
-from corral.cowboy.runner.acp.session import (
-    MODE,
-    MODEL,
-    USAGE,
-    Selectors,
-    change_payer,
-    take_unreported,
-)
+from corral.cowboy.runner.acp.session.mode_locks import ModeLocks, is_as_strict
+from corral.cowboy.runner.acp.session.selectors import Selectors
+from corral.cowboy.runner.acp.session.usage import change_payer, take_unreported
+from corral.cowboy.runner.chat_commands import MODE, MODEL, USAGE
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest
@@ -41,8 +35,8 @@ class SessionSettings:
 
     def set_sender(self, request: PrepareRequest) -> None:
         """Decide changes of the mode for this request's sender from now on."""
-        place, admin = self._channel.find_place(request.chat), chats.decode(request.chat).admin
-        self.locks = ModeLocks(place, _name_sender(request), admin=admin)
+        place = self._channel.find_place(request.origin.place)
+        self.locks = ModeLocks(place, _name_sender(request), admin=request.origin.admin)
 
     def start_spending(self, request: PrepareRequest) -> None:
         """Charge this request's sender for what the agent reports from now on."""

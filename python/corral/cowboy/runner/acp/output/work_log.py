@@ -17,9 +17,10 @@ from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.a2a import WORK_ENDING
 from corral.cowboy.redaction import Secrets
-from corral.cowboy.runner.acp import crashpoints, tool_calls
-from corral.cowboy.runner.acp.shapes import as_object
+from corral.cowboy.runner.acp import crashpoints
+from corral.cowboy.runner.acp.tools import tool_calls
 from corral.cowboy.runner.directories import write_durably
+from corral.cowboy.shapes import as_object
 
 BATCH_S = 0.2
 CALLS_KEPT_MAX = 1024

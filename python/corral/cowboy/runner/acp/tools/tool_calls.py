@@ -17,8 +17,9 @@ from typing import Any
 from corral.cowboy.attachments import Attachment
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp.choices import make_visible
-from corral.cowboy.runner.acp.diffs import compare
-from corral.cowboy.runner.acp.shapes import as_list, as_object
+from corral.cowboy.runner.acp.tools.diffs import compare
+from corral.cowboy.shapes import as_list, as_object, list_diffs, list_locations
+from corral.cowboy.vendors.registry import VENDORS
 
 SHOWN_MAX_CHARS = 4000
 FILE_LIST_MAX_CHARS = 8000
@@ -44,7 +45,7 @@ class FileChange:
 
 def list_paths(tool_call: Mapping[str, Any]) -> list[str]:
     """Return the files that a call names in its locations and diffs."""
-    paths = [*_list_locations(tool_call), *(diff["path"] for diff in _list_diffs(tool_call))]
+    paths = [*list_locations(tool_call), *(diff["path"] for diff in list_diffs(tool_call))]
     return list(dict.fromkeys(paths))
 
 
@@ -104,18 +105,19 @@ def describe(tool_call: Mapping[str, Any], cwd: Path | None) -> tuple[str, list[
 
 
 def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileChange]:
-    diffs, locations = _list_diffs(tool_call), _list_locations(tool_call)
+    diffs, locations = list_diffs(tool_call), list_locations(tool_call)
     changes: dict[str, FileChange] = {}
     for diff in diffs:  # some agents send one for each hunk
         action = _find_action(tool_call, diff, cwd)
         change = changes.setdefault(diff["path"], FileChange(action, diff["path"]))
         change.diff += compare(str(diff.get("oldText") or ""), str(diff.get("newText") or ""))
-    for file in _list_patched_files(tool_call):
-        if file.get("type") == "delete":
-            path = file["filePath"]
-            changes.setdefault(path, FileChange("", path)).action = "deleted"
-    moves = _find_moves(tool_call, changes)
+    moves: dict[str, str] = {}  # ACP's diffs cannot express them
+    for vendor in VENDORS:
+        moves |= vendor.find_moves(tool_call)
     for source, target in moves.items():
+        if not target:
+            changes.setdefault(source, FileChange("", source)).action = "deleted"
+            continue
         change = changes.setdefault(target, FileChange("", target))
         change.source, change.action = source, "overwritten" if _exists(target, cwd) else "moved"
     if action := _ACTION_OF_KIND.get(str(tool_call.get("kind")), "changed" if diffs else ""):
@@ -123,28 +125,6 @@ def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileCh
             if path not in moves:
                 changes.setdefault(path, FileChange(action, path))
     return sorted(changes.values(), key=lambda change: _ACTIONS.index(change.action))
-
-
-def _find_moves(tool_call: Mapping[str, Any], changes: Mapping[str, FileChange]) -> dict[str, str]:
-    """Return the new path for each old one. ACP's diffs cannot express a move."""
-    if files := _list_patched_files(tool_call):
-        moved = (file for file in files if isinstance(file.get("movePath"), str))
-        return {file["filePath"]: file["movePath"] for file in moved}
-    # Codex sends a diff of the new path, and only the old path as a location.
-    locations = _list_locations(tool_call)
-    sources = [path for path in locations if path not in changes]
-    targets = [path for path in changes if path not in locations]
-    marked = all("kind" in as_object(diff.get("_meta")) for diff in _list_diffs(tool_call))
-    return (
-        dict(zip(sources, targets, strict=True)) if marked and len(sources) == len(targets) else {}
-    )
-
-
-def _list_patched_files(tool_call: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the files of a patch by opencode."""
-    files = map(as_object, as_list(as_object(tool_call.get("rawInput")).get("files")))
-    is_edit = tool_call.get("kind") == "edit"
-    return [file for file in files if is_edit and isinstance(file.get("filePath"), str)]
 
 
 def _find_action(tool_call: Mapping[str, Any], diff: Mapping[str, Any], cwd: Path | None) -> str:
@@ -190,16 +170,6 @@ def _exists(path: str, cwd: Path | None) -> bool:
     return os.path.lexists((cwd or Path("/")) / path)
 
 
-def _list_diffs(tool_call: Mapping[str, Any]) -> list[dict[str, Any]]:
-    items = map(as_object, as_list(tool_call.get("content")))
-    return [i for i in items if i.get("type") == "diff" and isinstance(i.get("path"), str)]
-
-
-def _list_locations(tool_call: Mapping[str, Any]) -> list[str]:
-    paths = (as_object(item).get("path") for item in as_list(tool_call.get("locations")))
-    return list(dict.fromkeys(path for path in paths if isinstance(path, str)))
-
-
 # ---------------------------------------------------------------- the command and the arguments
 
 
@@ -212,11 +182,10 @@ def _format_arguments(
     command = _take_command(arguments)
     lines = [_format_title(tool_call, command, changes), command]
     known: list[object] = [change.path for change in changes]
-    diffs = _list_diffs(tool_call)
+    diffs = list_diffs(tool_call)
     known += [diff.get(key) for diff in diffs for key in ("oldText", "newText")]
-    # opencode repeats its diffs as patches.
-    if diffs and "diff" in arguments and len(diffs) == max(len(_list_patched_files(tool_call)), 1):
-        known += [arguments.get(key) for key in ("diff", "files", "filepath")]
+    for vendor in VENDORS:
+        known += map(arguments.get, vendor.list_repeated_arguments(tool_call))
     for key, value in arguments.items():
         is_default = (key, value) in (("replace_all", False), ("cwd", str(cwd)))
         if not (is_default or (diffs and value in known)):
@@ -224,7 +193,7 @@ def _format_arguments(
     if not raw:
         contents = (as_object(item).get("content") for item in as_list(tool_call.get("content")))
         lines += [str(as_object(content).get("text") or "") for content in contents]
-        lines += [] if changes else _list_locations(tool_call)
+        lines += [] if changes else list_locations(tool_call)
     return [line for line in lines if line]
 
 

@@ -6,23 +6,19 @@ from dataclasses import dataclass
 from typing import Any
 
 from corral.core.crashpoints import crashpoint
-from corral.cowboy.runner.acp import crashpoints, logins
+from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
-from corral.cowboy.runner.acp.session import Selectors
-from corral.cowboy.runner.acp.shapes import as_list, as_object
+from corral.cowboy.runner.acp.session.selectors import Selectors
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.protocol import RunOutcome
+from corral.cowboy.shapes import as_list, as_object
+from corral.cowboy.vendors.registry import VENDORS
 
 REPLAY_QUIET_S = 0.3
 REPLAY_LATE_QUIET_S = 2.0
 LOAD_RETRY_DELAYS_S = (0.5, 2.0)
-# Codex and Gemini CLI use a key from their environment only after `authenticate` selects it.
-API_KEY_METHODS = {
-    "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
-    "openai-api-key": ("OPENAI_API_KEY",),
-    "codex-api-key": ("CODEX_API_KEY",),
-    "gemini-api-key": ("GEMINI_API_KEY",),
-}
+# Some agents use a key from their environment only after `authenticate` selects it.
+API_KEY_METHODS = {name: keys for vendor in VENDORS for name, keys in vendor.key_methods.items()}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,7 +42,9 @@ class SessionOpener:
             method = _find_key_method(hello.get("authMethods"), environment)
             if method is None:
                 raise
-            logins.protect_saved_login(method, environment)
+            for vendor in VENDORS:
+                if conflict := vendor.find_login_conflict(method, environment):
+                    raise LoginRequiredError(RunOutcome.START_FAILED, conflict) from None
             await self.call("authenticate", methodId=method)
             return await self._load_or_create(capabilities)
 

@@ -5,30 +5,13 @@ import json
 import os
 import stat
 import sys
-from dataclasses import replace
 from typing import Final
 
-from corral.core.wire.schedule_requests import CONTEXT_KEY, CONTEXT_SUFFIX
-from corral.cowboy import attachments
+from corral.core.wire.schedule_requests import CONTEXT_SUFFIX
 from corral.cowboy.runner.directories import Channel
-from corral.cowboy.runner.protocol import PrepareRequest
 
 SERVER_NAME: Final = "corral"
 SPOOL_MAX_BYTES: Final = 512 * 1024
-
-
-def split_context(request: PrepareRequest) -> tuple[PrepareRequest, object]:
-    """Return the request without the bridge's context, which is not for the model, and that."""
-    if CONTEXT_KEY.encode() not in (request.attachments or b""):
-        return request, None
-    context, others = None, []
-    for attachment in attachments.decode(request.attachments):
-        match json.loads(attachment.body) if attachment.kind == "data" else None:
-            case dict(part) if CONTEXT_KEY in part:
-                context = part[CONTEXT_KEY]
-            case _:
-                others.append(attachment)
-    return replace(request, attachments=attachments.encode(others) or None), context
 
 
 class ScheduleTool:

@@ -1,21 +1,10 @@
 """Remember who has made a chat's mode stricter. Only they, or a room admin, may undo that."""
 
 from corral.cowboy.runner.directories import Channel
+from corral.cowboy.vendors.registry import VENDORS
 
 RECORD = "locks"
-# How much the well-known modes let an agent do without asking.
-_FREEDOM = {
-    mode: level
-    for level, modes in enumerate(
-        (
-            ("plan", "read-only"),
-            ("default", "build", "workspace-write"),
-            ("acceptEdits", "autoEdit", "auto"),
-            ("bypassPermissions", "yolo", "agent-full-access"),
-        )
-    )
-    for mode in modes
-}
+_FREEDOM = {mode: level for vendor in VENDORS for mode, level in vendor.mode_freedom.items()}
 
 
 def is_as_strict(mode: str, other: str) -> bool:

@@ -1,7 +1,7 @@
 """Collect what an ACP agent does between turns, and post it as messages of their own.
 
-ACP does not mark the end of such output, so a message ends when the agent falls silent. Claude's
-adapter does mark it, with the origin of a `usage_update`.
+ACP does not mark the end of such output, so a message ends when the agent falls silent, unless
+its vendor has a mark for that.
 """
 
 import asyncio
@@ -15,39 +15,26 @@ from typing import Any
 from corral.core.clock import mono_s
 from corral.cowboy.late import RateLimit, Route
 from corral.cowboy.quiet import QUIET_REPLY
-from corral.cowboy.runner.acp.approvals import as_object
-from corral.cowboy.runner.acp.background import Background, ProcessKey
-from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.output.background import Background, ProcessKey
+from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.outcome import notice, with_attachments
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import Late, PrepareRequest, RunOutcome, RunResult
 from corral.cowboy.runner.spool import Spool
+from corral.cowboy.vendors.default import Mark
+from corral.cowboy.vendors.registry import find_vendor, has_mark
 
 QUIET_S = 3.0
 LONG_QUIET_S = 15.0  # if the end will be marked, or the text may have stopped inside a secret
 MESSAGE_MAX_S = 300.0
 PROMPT_DELAY_MAX_S = 15.0  # for a message in progress to end
 REPORT_GRACE_S = 30.0  # after its last command has ended, for the agent to react
-CLAUDE = "@agentclientprotocol/claude-agent-acp"
 
-_CLAUDE_OWN_ORIGINS = ("task-notification", "peer", "coordinator", "observer", "observer-activity")
 _OUTPUT_KINDS = ("agent_message_chunk", "agent_thought_chunk", "tool_call", "tool_call_update")
 
 
-def ends_own_cycle(update: Mapping[str, Any]) -> bool:
-    """Whether a `usage_update` ends work that Claude started without a prompt."""
-    origin = as_object(as_object(update.get("_meta")).get("_claude/origin"))
-    return origin.get("kind") in _CLAUDE_OWN_ORIGINS
-
-
-def is_from_subagent(update: Mapping[str, Any]) -> bool:
-    return bool(as_object(as_object(update.get("_meta")).get("claudeCode")).get("parentToolUseId"))
-
-
 def is_output(update: Mapping[str, Any]) -> bool:
-    """Gemini CLI announces a change of mode as if it were text."""
-    text = str(as_object(update.get("content")).get("text"))
-    return update.get("sessionUpdate") in _OUTPUT_KINDS and not text.startswith("[MODE_UPDATE]")
+    return update.get("sessionUpdate") in _OUTPUT_KINDS and not has_mark(update, Mark.NO_OUTPUT)
 
 
 class LateOutput:
@@ -92,7 +79,8 @@ class LateOutput:
 
     def start(self, background: Background, agent_name: str, request: PrepareRequest) -> None:
         """Call it before the first prompt. Earlier output is the replay of a loaded session."""
-        self._background, self._marks_end = background, agent_name == CLAUDE
+        self._background = background
+        self._marks_end = find_vendor(agent_name).marks_own_cycles
         self.starter = request.sender
         self.follow(request)
 
@@ -133,7 +121,7 @@ class LateOutput:
             self._open_tools.discard(tool)
         elif kind == "tool_call":
             self._open_tools.add(tool)
-        if kind != "tool_call_update" and not is_from_subagent(update):
+        if kind != "tool_call_update" and not has_mark(update, Mark.SUBAGENT):
             self._silent.clear()
         self.touch()
 

@@ -7,8 +7,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from corral.cowboy.attachments import Attachment
-from corral.cowboy.runner.acp import approvals
 from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
+from corral.cowboy.runner.acp.markdown import format_duration, shorten
+from corral.cowboy.runner.acp.questions import approvals
+from corral.cowboy.shapes import as_list, as_object
+from corral.cowboy.vendors.default import Mark
+from corral.cowboy.vendors.registry import has_mark
 
 FIELDS_MAX = 64
 SKIP = "skip"
@@ -28,11 +32,12 @@ class Form:
 
     def __init__(self, request: Mapping[str, Any]) -> None:
         self.allowed: asyncio.Future[bool] = asyncio.Future()
+        self.outlives_prompt = False
         self.response: dict[str, object] = {"action": "cancel"}
-        schema = approvals.as_object(request.get("requestedSchema"))
-        properties = approvals.as_object(schema.get("properties"))
-        self._fields = {key: approvals.as_object(field) for key, field in properties.items()}
-        self._required = approvals.as_list(schema.get("required"))
+        schema = as_object(request.get("requestedSchema"))
+        properties = as_object(schema.get("properties"))
+        self._fields = {key: as_object(field) for key, field in properties.items()}
+        self._required = as_list(schema.get("required"))
         self._message = str(request.get("message") or "The agent has a question.")
         self._is_form = request.get("mode", "form") == "form"
         self._own_words = {
@@ -56,7 +61,7 @@ class Form:
 
     def describe(self, left_s: float, explanation: str) -> tuple[str, list[Attachment]]:
         """Return the next field's question as Markdown."""
-        message, attached = approvals.shorten(self._message, "question.md")
+        message, attached = shorten(self._message, "question.md")
         paragraphs = [explanation, "" if self._answered else message]
         if not self._keys:
             paragraphs.append("Reply **yes** or **no**.")
@@ -70,7 +75,7 @@ class Form:
                 title += f": {escape(str(description))}"
             options = format_choices(_list_choices(field))
             paragraphs += [title, options, f"Reply with {self._describe_input(key)}, or **skip**."]
-        paragraphs[-1] += f" The agent stops waiting in {approvals.format_duration(left_s)}."
+        paragraphs[-1] += f" The agent stops waiting in {format_duration(left_s)}."
         return "\n\n".join(filter(None, paragraphs)), [] if self._answered else attached
 
     def answer(self, answer: bytes, agent: str) -> str | None:
@@ -122,13 +127,13 @@ class Form:
 
 
 def _list_choices(field: Mapping[str, Any]) -> list[Choice]:
-    field = approvals.as_object(field.get("items")) or field
-    titled = map(approvals.as_object, approvals.as_list(field.get("oneOf") or field.get("anyOf")))
+    field = as_object(field.get("items")) or field
+    titled = map(as_object, as_list(field.get("oneOf") or field.get("anyOf")))
     return [
         Choice(value, str(option.get("title") or value), str(option.get("description") or ""))
         for option in titled
         if isinstance(value := option.get("const"), str)
-    ] or [Choice(str(value), str(value)) for value in approvals.as_list(field.get("enum"))]
+    ] or [Choice(str(value), str(value)) for value in as_list(field.get("enum"))]
 
 
 def _parse_value(field: Mapping[str, Any], text: str) -> object:
@@ -165,7 +170,4 @@ def _read_bounds(field: Mapping[str, Any]) -> tuple[float, float]:
 
 
 def _is_secret(field: Mapping[str, Any]) -> bool:
-    match field:
-        case {"format": "password"} | {"_meta": {"codex": {"isSecret": True}}}:
-            return True
-    return False
+    return field.get("format") == "password" or has_mark(field, Mark.SECRET)

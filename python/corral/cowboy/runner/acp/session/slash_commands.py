@@ -7,14 +7,13 @@ import asyncio
 import contextlib
 import re
 
-from corral.cowboy.runner.acp.shapes import as_list, as_object
+from corral.cowboy.shapes import as_list, as_object
+from corral.cowboy.vendors.registry import find_vendor
 
 LIST_WAIT_S = 2.0
 PREFIX = b"Message: "  # in the same block: Codex looks at the first one, and Claude at the last
 
 _WITH_WORDS = re.compile(r"\s*/\s*(\S+)\s+\S")
-# These agents also list commands without an `input` that do take one, such as a person's own.
-_OMITS_INPUT = re.compile("claude|gemini|opencode", re.IGNORECASE)
 _KNOWN_WITHOUT_INPUT = re.compile(
     "about|compact|context|cost|heapdump|help|init|insights|login|logout|reload-skills|skills"
     "|status|usage"
@@ -52,8 +51,8 @@ class SlashCommands:
         if _KNOWN_WITHOUT_INPUT.fullmatch(name):
             return False
         if name in self._has_input:
-            is_codex_skill = name.startswith("$")
-            return is_codex_skill or _OMITS_INPUT.search(agent_name) is not None
+            is_skill = name.startswith("$")
+            return is_skill or find_vendor(agent_name).omits_command_input
         return not self._has_input
 
 

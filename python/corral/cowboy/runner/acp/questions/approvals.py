@@ -9,14 +9,13 @@ from typing import Any
 
 from corral.core.wire.decisions import ALWAYS, EVERY_TIME, NO, YES, split_answer
 from corral.cowboy.attachments import Attachment
-from corral.cowboy.runner.acp import tool_calls
 from corral.cowboy.runner.acp.choices import Choice, find_choice, format_choices
 from corral.cowboy.runner.acp.choices import make_visible as make_visible  # noqa: PLC0414  re-exported
-from corral.cowboy.runner.acp.shapes import as_list as as_list  # noqa: PLC0414  re-exported
-from corral.cowboy.runner.acp.shapes import as_object as as_object  # noqa: PLC0414  re-exported
+from corral.cowboy.runner.acp.markdown import close_fence, format_duration, shorten
+from corral.cowboy.runner.acp.tools import tool_calls
+from corral.cowboy.shapes import as_list, as_object, read_text
 
 SHOWN_MAX_CHARS = tool_calls.SHOWN_MAX_CHARS
-MARKDOWN_MAX_BYTES = 10_000  # of a plan, which must fit one chat message with the rest
 ANSWER_MAX_BYTES = 512
 DIFF_LINE_PAIRS_MAX = tool_calls.DIFF_LINE_PAIRS_MAX
 UNCLEAR = "That was not a plain yes or no."
@@ -44,6 +43,7 @@ class Permission:
     has_advice: bool = False
     cwd: Path | None = None  # the agent's
     remember: Callable[[], None] | None = None  # set if the command may be allowed every time
+    outlives_prompt: bool = False
 
     def only(self, kind: str) -> Choice | None:
         """Return the option of this kind, unless there are several: those are a real choice."""
@@ -165,7 +165,7 @@ def format_question(
         tool_call = {
             **tool_call,
             "rawInput": {key: value for key, value in arguments if key != "plan"},
-            "content": [item for item in content if _find_text(item) != plan],
+            "content": [item for item in content if read_text(item) != plan],
         }
     details, whole = tool_calls.describe(tool_call, cwd)
     attached += whole
@@ -180,39 +180,8 @@ def format_question(
     return "\n\n".join(filter(None, paragraphs)), attached
 
 
-def format_duration(seconds: float) -> str:
-    hours, minutes = divmod(round(seconds / 60), 60)
-    if hours >= 2:
-        return f"{hours} hours {minutes} min" if minutes else f"{hours} hours"
-    return f"{seconds / 60:.0f} minutes" if seconds >= 120 else f"{seconds:.0f} seconds"
-
-
-def shorten(markdown: str, file_name: str) -> tuple[str, list[Attachment]]:
-    """Return the start of an agent's Markdown, and the whole as a file if that is longer."""
-    whole = markdown.strip().encode(errors="replace")
-    shown = close_fence(whole[:MARKDOWN_MAX_BYTES].decode(errors="ignore"))
-    if len(whole) <= MARKDOWN_MAX_BYTES:
-        return shown, []
-    note = f"**The rest is not shown.** See {file_name}."
-    return f"{shown}\n\n{note}", [Attachment("base64", whole, file_name, "text/markdown")]
-
-
-def close_fence(markdown: str) -> str:
-    """End an open code block, which would swallow the question that follows it."""
-    if "```" not in markdown and "~~~" not in markdown:
-        return markdown
-    from markdown_it import MarkdownIt  # slow to import, and rarely needed
-
-    last = MarkdownIt("commonmark", {"html": False}).parse(f"{markdown}\n\nend")[-1]
-    return f"{markdown}\n{last.markup}" if last.type == "fence" else markdown
-
-
 def find_plan(tool_call: Mapping[str, Any]) -> str:
     if isinstance(plan := as_object(tool_call.get("rawInput")).get("plan"), str):
         return plan
-    texts = map(_find_text, as_list(tool_call.get("content")))
+    texts = map(read_text, as_list(tool_call.get("content")))
     return next(filter(None, texts), "") if tool_call.get("kind") == "switch_mode" else ""
-
-
-def _find_text(item: object) -> str:
-    return str(as_object(as_object(item).get("content")).get("text") or "")

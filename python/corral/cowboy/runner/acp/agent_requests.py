@@ -1,0 +1,126 @@
+"""Respond to an agent's permission request or form: allow it, deny it, or ask a person."""
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from corral.cowboy.redaction import Secrets
+from corral.cowboy.runner.acp.choices import Choice
+from corral.cowboy.runner.acp.connection import Connection
+from corral.cowboy.runner.acp.markdown import close_fence
+from corral.cowboy.runner.acp.output import late_output
+from corral.cowboy.runner.acp.output.work_log import WorkLog
+from corral.cowboy.runner.acp.prompt import Prompt
+from corral.cowboy.runner.acp.questions import approvals, memory
+from corral.cowboy.runner.acp.questions.approvals import Permission
+from corral.cowboy.runner.acp.questions.forms import Form
+from corral.cowboy.runner.acp.questions.open_questions import Questions
+from corral.cowboy.runner.acp.session.settings import SessionSettings
+from corral.cowboy.runner.chat_commands import MODE
+from corral.cowboy.shapes import as_object
+from corral.cowboy.vendors.default import Mark
+from corral.cowboy.vendors.registry import has_mark
+
+
+@dataclass(frozen=True, slots=True)
+class Responder:
+    """The parts of a conversation at the moment when a request arrives."""
+
+    connection: Connection
+    settings: SessionSettings
+    prompt: Prompt
+    questions: Questions
+    late: late_output.LateOutput
+    work: WorkLog
+    secrets: Secrets
+    cwd: Path
+    is_interrupted: bool
+
+    async def respond(self, method: str, params: object) -> object:
+        from acp import RequestError
+
+        self.secrets.reload()
+        request = as_object(self.secrets.redact_json(params))
+        if method == "session/request_permission":
+            return await self._decide_permission(request)
+        if method != "elicitation/create":
+            raise RequestError.method_not_found(method)
+        form = Form(request)
+        if self.is_interrupted:
+            return form.response
+        if not (self._can_ask and form.can_be_asked):
+            return {"action": "decline"}
+        await self._ask(form, request)
+        return form.response
+
+    @property
+    def _can_ask(self) -> bool:
+        has_asker = self.prompt.is_running or self.late.enabled
+        is_denied = self.connection.plan.permissions == "deny"
+        return has_asker and not (is_denied or self.questions.is_full)
+
+    async def _ask(self, pending: Permission | Form, request: dict[str, Any]) -> None:
+        pending.outlives_prompt = self.connection.vendor.outlives_prompt(request)
+        await self.questions.wait_for_answer(pending)
+
+    async def _decide_permission(self, request: dict[str, Any]) -> object:
+        is_late = self.late.enabled and not self.prompt.is_running
+        transcript = self.late.transcript if is_late else self.prompt.transcript
+        given = as_object(request.get("toolCall"))
+        tool_call = self.connection.vendor.complete_tool_call(transcript.tool_call(given))
+        options = approvals.list_options(request.get("options"))
+        offered = [option for option in options if self._is_offered(option, tool_call)]
+        redacted = self.secrets.redact_json(tool_call)
+        permission = Permission(redacted, asyncio.Future(), offered, cwd=self.cwd)
+        call = self.work.block(str(given.get("toolCallId")), tool_call)
+        if self.is_interrupted:
+            return permission.response
+        if not self._can_ask:
+            permission.select(None)
+        elif refusal := self._find_refusal(permission):
+            plan = approvals.find_plan(permission.tool_call).strip()
+            if plan.encode(errors="replace") not in transcript.text:
+                transcript.add_paragraph(close_fence(plan))
+            transcript.note(refusal)
+            if is_late:
+                self.late.touch()
+            permission.select(None)
+        elif self._is_allowed(permission, request) and (option := permission.only("allow_once")):
+            permission.select(option)
+        else:
+            await self._ask(permission, request)
+        if permission.allowed.result():
+            self.work.approve(call)
+        elif not is_late:
+            self.prompt.denied = True
+        return permission.response
+
+    def _is_offered(self, option: Choice, tool_call: dict[str, Any]) -> bool:
+        if option.kind.endswith("_once"):
+            return True
+        plan = self.connection.plan
+        modes = {choice.value for choice in self.settings.selectors[MODE].choices}
+        # To leave a plan with "always" is to choose a mode that asks less.
+        is_mode = tool_call.get("kind") == "switch_mode" or option.value in modes
+        return plan.allow_always and (not is_mode or option.value in plan.modes)
+
+    def _is_allowed(self, permission: Permission, request: dict[str, Any]) -> bool:
+        """Whether the operator or the asker has allowed the call beforehand."""
+        if self.connection.plan.permissions == "allow":
+            return True
+        is_askers = self.prompt.is_running and self.late.starter == self.prompt.asker
+        is_prompted = is_askers and not self.prompt.chat.unprompted
+        return is_prompted and self.prompt.allowances.offer(permission, request)
+
+    def _find_refusal(self, permission: Permission) -> str:
+        """Return why a request is denied without a question, or nothing."""
+        call = permission.tool_call
+        plan = self.connection.plan
+        if not any(option.kind.startswith("allow") for option in permission.options):
+            return "A request was denied because it could not be allowed just once."
+        if plan.shared_memory is False and memory.edits_notes(call, plan.environment, self.cwd):
+            return memory.REFUSAL
+        if call.get("kind") == "switch_mode" or has_mark(call, Mark.PLAN_REQUEST):
+            return self.settings.find_objection()
+        return ""

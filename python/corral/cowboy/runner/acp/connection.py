@@ -1,0 +1,150 @@
+"""One process of an agent: its start, its capabilities, its vendor, and requests to it."""
+
+import contextlib
+import logging
+import secrets
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from corral.core.system.mounts import is_usable_folder
+from corral.cowboy.runner.acp import errors
+from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
+from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.outcome import FOLDER_MISSING, End
+from corral.cowboy.runner.plan import AcpPlan, agent_environment
+from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
+from corral.cowboy.runner.supervision.launcher import Launched, Launcher
+from corral.cowboy.runner.supervision.store import RecordPhase, RunRecord
+from corral.cowboy.shapes import as_object
+from corral.cowboy.vendors.default import Vendor
+from corral.cowboy.vendors.registry import VENDORS, find_vendor
+
+# The SDK is slow to import and slows every fork, so only runners that need it load it.
+if TYPE_CHECKING:
+    import acp.connection
+
+ACP_VERSION = 1
+AUTH_REQUIRED = -32000
+RESOURCE_NOT_FOUND = -32002
+
+# The SDK's tracebacks quote the agent's messages.
+logging.getLogger("acp").setLevel(logging.CRITICAL)
+
+
+class Connection:
+    """`process` is None until `start`. Methods raise `AgentError` and `OSError`."""
+
+    def __init__(self, agent: str, plan: AcpPlan, workplace: Workplace, launcher: Launcher) -> None:
+        self.process: AgentProcess | None = None
+        self.record: RunRecord | None = None
+        self.exit = End()
+        self.hello: dict[str, Any] = {}  # the response to `initialize`
+        self.vendor = Vendor()
+        self.signs = errors.ErrorSigns()
+        self.is_closing = False
+        self.is_sandboxed = launcher.sandbox is not None
+        # The variables whose secrets the conversation knows, even if a file changes later.
+        self.plan = replace(plan, environment=dict(plan.environment))
+        self.directory_id: tuple[int, int, bool] | None = None  # when the process started
+        self._agent = agent
+        self._workplace = workplace
+        self._launcher = launcher
+        self._rpc: acp.connection.Connection | None = None
+
+    @property
+    def has_exited(self) -> bool:
+        return self.process is not None and self.process.exited.is_set()
+
+    def read_capabilities(self, group: str) -> dict[str, Any]:
+        return as_object(as_object(self.hello.get("agentCapabilities")).get(group))
+
+    async def start(
+        self,
+        request: PrepareRequest,
+        on_request: Callable[[str, object], Awaitable[object]],
+        on_update: Callable[[object, dict[str, Any]], None],
+        on_exit: Callable[[], None],
+    ) -> None:
+        """Start and initialise the agent. `on_update` gets a session's id and its update."""
+        import acp.connection
+
+        async def handle(method: str, params: object, is_notification: bool) -> object:
+            return None if is_notification else await on_request(method, params)
+
+        def observe(event: acp.connection.StreamEvent) -> None:
+            """Read updates. The SDK calls observers in wire order, but runs handlers as tasks."""
+            match event.message.get("method"), event.message.get("params"):
+                case "session/update", {"sessionId": session_id, "update": dict(update)}:
+                    on_update(session_id, update)
+
+        self.process = AgentProcess(self._launch(request), self._launcher.store, on_exit)
+        writer, reader = await self.process.start()
+        self._rpc = acp.connection.Connection(handle, writer, reader, observers=[observe])
+        # Where the operator denies everything, nobody expects a question.
+        offered: object = {} if self.plan.permissions == "deny" else {"elicitation": {"form": {}}}
+        self.hello = await self.call(
+            "initialize", protocolVersion=ACP_VERSION, clientCapabilities=offered
+        )
+        info = as_object(self.hello.get("agentInfo"))
+        self.vendor = find_vendor(str(info.get("name") or ""), str(info.get("version")))
+        if self.hello.get("protocolVersion") != ACP_VERSION:
+            raise AgentError(RunOutcome.START_FAILED, f"it does not speak ACP {ACP_VERSION}")
+
+    async def call(self, method: str, **params: object) -> dict[str, Any]:
+        from acp import RequestError
+
+        if self._rpc is None or self.is_closing:
+            raise ConnectionError
+        try:
+            return as_object(await self._rpc.send_request(method, params))
+        except RequestError as error:
+            has_run = method == "session/prompt"
+            outcome = RunOutcome.AGENT_ERROR if has_run else RunOutcome.START_FAILED
+            diagnosis = f"{method}: {error} {error.data or ''}"
+            if error.code == AUTH_REQUIRED:
+                cause = errors.describe_login(self.vendor.name)
+                raise LoginRequiredError(outcome, cause, diagnosis) from error
+            kind = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
+            text = f"{error.code} {error} {error.data or ''}"
+            raise kind(outcome, self.describe_error(method, text, error.data), diagnosis) from error
+
+    def describe_error(self, method: str, text: str, data: object = None) -> str:
+        return self.signs.describe(text, data, self.vendor.name) or errors.describe_failure(method)
+
+    async def notify(self, method: str, **params: object) -> None:
+        if self._rpc is not None:
+            await self._rpc.send_notification(method, params)
+
+    async def close(self) -> None:
+        """Stop the agent, and wait until its processes are gone."""
+        if self.process is not None:
+            self.exit = await self.process.close()
+        if self._rpc is not None:
+            with contextlib.suppress(OSError):
+                await self._rpc.close()
+
+    def _launch(self, request: PrepareRequest) -> Launched:
+        plan = self.plan
+        workplace = self._workplace
+        cwd = workplace.directory
+        workplace.channel.create()
+        if not is_usable_folder(cwd):
+            raise AgentError(RunOutcome.START_FAILED, FOLDER_MISSING)
+        self.directory_id = workplace.identify_directory()
+        workplace.provenance.restore()
+        token = secrets.token_hex(16)
+        environment = agent_environment(plan, self._agent, request, token)
+        environment[b"CORRAL_CHANNEL_DIR"] = bytes(workplace.channel.directory)
+        environment[b"PWD"] = bytes(cwd)
+        for vendor in VENDORS:
+            vendor.prepare_launch(plan.command, environment, workplace.channel.directory.parent)
+            if plan.shared_memory is not None:
+                vendor.configure_memory(environment, shared=plan.shared_memory)
+        record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
+        grant = workplace.prepare_grant(self._launcher.sandbox)
+        with workplace.share_new_files():
+            launched = self._launcher.launch(record, plan.command, environment, cwd, grant)
+        self.record = launched.record
+        return launched

@@ -1,0 +1,1 @@
+"""What an agent writes and does, during a prompt and between prompts."""

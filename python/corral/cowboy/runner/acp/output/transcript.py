@@ -1,0 +1,292 @@
+"""Convert an agent's updates to a reply.
+
+Agents send update types and fields that are newer than any SDK's models. Updates are therefore
+matched by shape, and unknown shapes are ignored.
+"""
+
+import base64
+import codecs
+import mimetypes
+from collections.abc import Mapping
+from typing import Any
+
+from corral.core.wire.schedule_requests import SCHEDULE_KEY
+from corral.cowboy import attachments
+from corral.cowboy.attachments import Attachment, AttachmentError
+from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
+from corral.cowboy.redaction import WITHHELD, Secrets
+from corral.cowboy.runner.acp.choices import escape
+from corral.cowboy.runner.acp.markdown import close_fence
+from corral.cowboy.runner.acp.tools.tool_calls import FIRST_TITLE
+from corral.cowboy.runner.acp.workspaces.workspace import Workspace, local_path, replace_links
+from corral.cowboy.runner.plan import OutputRules
+from corral.cowboy.shapes import as_list, as_object
+
+PROGRESS_MAX_BYTES = 4096
+ACTIVITY_MAX_CHARS = 200
+OPEN_TOOL_CALLS_MAX = 1024
+EXPLANATION_MAX_BYTES = 3000
+OVERFLOW_SHOWN_MAX_BYTES = 16 * 1024
+TEXT_MAX_BYTES = 4 * 1024 * 1024  # fits an attachment; beyond it, the oldest text is dropped
+LINKS_MAX = 256
+NOTES_MAX = 8  # about files that were not sent
+_TOOL_FIELDS = ("name", "title", "kind", "rawInput", "content", "locations")
+
+
+class Transcript:
+    """The agent's output for one prompt, without its secrets. No amount of it ends the prompt."""
+
+    def __init__(
+        self, rules: OutputRules, secrets: Secrets | None = None, workspace: Workspace | None = None
+    ) -> None:
+        self.text = bytearray()
+        self.files: list[Attachment] = []
+        self.has_answer = False  # the text is more than blanks and the runner's notes
+        self.may_be_quiet = False  # its reader takes `QUIET_REPLY` for no reply
+        self._conclusion_start = 0  # of the text after the last tool call
+        self._has_notes = False
+        self._rules, self._secrets, self._workspace = rules, secrets or Secrets({}), workspace
+        self._tool_calls: dict[str, dict[str, Any]] = {}
+        self._new_paragraph = False
+        self._message_id: object = None
+        self._checklist = ""
+        self._links: dict[str, bool] = {}  # whether each local path was attached
+        self._pending_links: list[str] = []  # read at the end: the agent may still be writing
+        self._file_notes: list[str] = []
+        self._explained_bytes = 0
+        self._dropped_bytes = 0
+        # A JavaScript agent may split a surrogate pair between two chunks.
+        self._utf16 = codecs.getincrementaldecoder("utf-16-le")("replace")
+
+    @property
+    def too_large(self) -> bool:
+        """Whether the reply shows only the end of the text."""
+        return len(self.text) > self._rules.reply_max_bytes or self._dropped_bytes > 0
+
+    @property
+    def may_end_in_secret(self) -> bool:
+        return self._secrets.safe_length(self.text) < len(self.text)
+
+    def reload_secrets(self) -> None:
+        self._secrets.reload()
+
+    def adopt_tool_calls(self, earlier: "Transcript") -> None:
+        """Take over the open tool calls, because a permission request may only name one."""
+        self._tool_calls = earlier._tool_calls | self._tool_calls
+
+    def progress(self) -> tuple[bytes, bytes]:
+        """Return the end of the text and plan so far, and the title of the newest running tool."""
+        newest = next(reversed(self._tool_calls.values()), {})
+        title = self._secrets.redact_json(str(newest.get("title", "")))[:ACTIVITY_MAX_CHARS]
+        text = "\n\n".join(filter(None, [self.read_end(PROGRESS_MAX_BYTES), self._checklist]))
+        end = text.encode(errors="replace")[-PROGRESS_MAX_BYTES:].decode(errors="ignore")
+        return end.encode(), " ".join(title.split()).encode(errors="replace")
+
+    def read_end(self, max_bytes: int, start: int = 0) -> str:
+        """Return the end of unfinished text. A code block that is cut is opened again."""
+        end = self._secrets.safe_length(self.text)
+        if end - start > max_bytes:
+            start = end - max(max_bytes - len("…\n```\n"), 0)
+            start = self.text.find(b"\n", start, (start + end) // 2) + 1 or start
+            fences = self.text.count(b"\n```", 0, start + 2) + self.text.startswith(b"```")
+            text = ("…\n" + "```\n" * (fences % 2)).encode() + self.text[start:end]
+        else:
+            text = bytes(self.text[start:end])
+        return self._secrets.redact(text)[-max_bytes:].decode(errors="ignore")
+
+    def take_explanation(self) -> str:
+        """Return what the agent has written since its last question."""
+        text = self.read_end(EXPLANATION_MAX_BYTES, self._explained_bytes)
+        self._explained_bytes = self._secrets.safe_length(self.text)
+        return close_fence(text.strip())
+
+    def build_reply(self) -> tuple[bytes, list[Attachment]]:
+        """Return the text and the files, within their limits. Overflow becomes a file."""
+        if self._is_quiet():
+            return QUIET_REPLY.encode()[: self._rules.reply_max_bytes], []
+        self.text = bytearray(self._secrets.redact(bytes(self.text)))
+        note = "(Earlier text was left out.)"
+        whole = b"[Earlier text was left out.]\n" * bool(self._dropped_bytes) + self.text
+        overflow = Attachment("base64", whole, "reply.md", "text/markdown")
+        attached = self.too_large and self._attach(overflow, first=True)
+        for path in self._pending_links:
+            self._attach_link(path, explicit=True)
+        if self._workspace is not None:
+            self.text = bytearray(replace_links(self.text.decode(), self._attach_link).encode())
+        for sentence in self._file_notes:
+            self.note(sentence)
+        if not (attached or self.too_large):
+            return bytes(self.text), self.files
+        if attached or self._attach(overflow, first=True):
+            note = "(The reply is long. All of it is in reply.md.)"
+        limit = min(self._rules.reply_max_bytes, OVERFLOW_SHOWN_MAX_BYTES)
+        text = f"{note}\n\n{self.read_end(max(limit - len(note) - 2, 1))}"
+        return text.encode()[:limit].decode(errors="ignore").encode(), self.files
+
+    def _is_quiet(self) -> bool:
+        """Whether the agent has only narrated its tool calls, and then found nothing to report."""
+        has_more = self._has_notes or self.files or self._pending_links or self._file_notes
+        if has_more or not (self.may_be_quiet and self._conclusion_start):
+            return False
+        return is_quiet_word(self.text[self._conclusion_start :].decode(errors="replace"))
+
+    def update(self, update: dict[str, Any]) -> None:
+        """Apply one `session/update`. Thoughts are never shown, and plans only as progress."""
+        match update.get("sessionUpdate"):
+            case "agent_message_chunk":
+                self._new_paragraph |= update.get("messageId") != self._message_id
+                self._message_id = update.get("messageId")
+                self._add_block(update.get("content"))
+            case "tool_call" | "tool_call_update" as kind:
+                self._new_paragraph |= kind == "tool_call"
+                if kind == "tool_call":
+                    self._conclusion_start = len(self.text.rstrip())
+                call = self.tool_call(update)
+                if self._workspace is not None and update.get("status") == "completed":
+                    self._workspace.note_success(call)
+                # What a tool has only read is not for the room. A screenshot or a chart is.
+                made = call.get("kind") not in ("read", "search", "fetch")
+                if made and update.get("status") == "completed":
+                    self._add_tool_output(as_list(call.get("content")))
+            case "plan":
+                entries = map(as_object, self._secrets.redact_json(as_list(update.get("entries"))))
+                self._checklist = "\n".join(
+                    f"- {'☑' if entry.get('status') == 'completed' else '☐'} "
+                    + escape(str(entry.get("content")))
+                    for entry in entries
+                )
+
+    def tool_call(self, update: Mapping[str, Any]) -> dict[str, Any]:
+        """Merge an update into its tool call. A permission request may carry only the call's id."""
+        key = str(update.get("toolCallId"))
+        call = {name: update[name] for name in _TOOL_FIELDS if update.get(name)}
+        earlier = self._tool_calls.pop(key, {})
+        # Some models give every call the same id. A new call must not show an old one's arguments.
+        if update.get("toolCallId") and update.get("sessionUpdate") != "tool_call":
+            call = earlier | call
+        elif update.get("sessionUpdate") == "tool_call" and "title" in call:
+            call[FIRST_TITLE] = call["title"]
+        if update.get("status") not in ("completed", "failed"):
+            self._tool_calls[key] = call
+        if len(self._tool_calls) > OPEN_TOOL_CALLS_MAX:
+            del self._tool_calls[next(iter(self._tool_calls))]
+        return call
+
+    def note(self, sentence: str) -> None:
+        """Add a remark of the runner's as a paragraph of its own."""
+        self.add_paragraph(f"({sentence})")
+
+    def add_remark(self, text: str) -> None:
+        """Add a paragraph that does not by itself make a quiet reply worth posting."""
+        had_notes = self._has_notes
+        self.add_paragraph(text)
+        self._has_notes, self._conclusion_start = had_notes, len(self.text)
+
+    def add_paragraph(self, text: str) -> None:
+        self._has_notes |= bool(text)
+        self._new_paragraph = True
+        self._add_text(text)
+        self._new_paragraph = True
+
+    def add_schedule_requests(self, requests: list[object]) -> None:
+        if requests:
+            data = {SCHEDULE_KEY: self._secrets.redact_json(requests)}
+            self._add_file("The schedule request", None, data=data)
+
+    def remove_ending(self, text: str) -> None:
+        """Drop an error message that the agent has also written as its last words."""
+        ending = self._secrets.redact(text.strip().encode(errors="replace"))
+        self.text = self.text.rstrip().removesuffix(ending).rstrip()
+
+    def _add_tool_output(self, content: list[Any]) -> None:
+        for block in (as_object(as_object(item).get("content")) for item in content):
+            is_link = block.get("type") == "resource_link" and local_path(str(block.get("uri")))
+            if self._workspace is not None and (is_link or block.get("type") == "image"):
+                self._add_block(block)
+
+    def _add_block(self, block: object) -> None:
+        match block:
+            case {"type": "text", "text": str(text)}:
+                self.has_answer |= bool(text.strip())
+                self._add_text(text)
+            case {"type": "image" | "audio" as kind, "data": data, "mimeType": str(media_type)}:
+                name = f"{kind}{mimetypes.guess_extension(media_type) or ''}"
+                self._add_file(name, media_type, base64=data)
+            case {"type": "resource", "resource": {"uri": str(uri), "blob": data, **rest}}:
+                self._add_file(uri, rest.get("mimeType"), base64=data)
+            case {"type": "resource", "resource": {"uri": str(uri), "text": str(text), **rest}}:
+                data = base64.b64encode(text.encode(errors="replace")).decode()
+                self._add_file(uri, rest.get("mimeType") or "text/plain", base64=data)
+            case {"type": "resource_link", "uri": str(uri), "name": str(name), **rest}:
+                if self._workspace is None or (path := local_path(uri)) is None:
+                    self._add_file(name, rest.get("mimeType"), url=uri)
+                elif len(self._pending_links) < LINKS_MAX:
+                    self._pending_links.append(path)
+
+    def _add_text(self, text: str) -> None:
+        if not text:
+            return
+        if self._new_paragraph and self.text:
+            while self.text[-1:].isspace():
+                self.text.pop()
+            self.text += b"\n\n"
+        self._new_paragraph = False
+        start = max(len(self.text) - self._secrets.longest_bytes, 0)  # a secret may span chunks
+        self.text += self._utf16.decode(text.encode("utf-16-le", "surrogatepass")).encode()
+        self.text[start:] = self._secrets.redact(bytes(self.text[start:]))
+        if (excess := len(self.text) - max(TEXT_MAX_BYTES, self._rules.reply_max_bytes)) > 0:
+            while self.text[excess] & 0xC0 == 0x80:  # inside a character
+                excess += 1
+            del self.text[:excess]
+            self._dropped_bytes += excess
+            self._conclusion_start = max(self._conclusion_start - excess, 0)
+            self._explained_bytes = max(self._explained_bytes - excess, 0)
+
+    def _add_file(self, name: str, media_type: object, **body: object) -> None:
+        name = self._secrets.redact_json(name).rpartition("/")[2][-attachments.LABEL_MAX_CHARS :]
+        try:
+            (file,) = attachments.from_json([{"name": name, "media_type": media_type, **body}])
+        except AttachmentError as error:
+            self._note_unsent(name, str(error))
+        else:
+            self._attach(file)
+
+    def _attach_link(self, path: str, *, explicit: bool = False) -> bool:
+        """Attach a local file. Text such as `a[i](x)` looks like a link, so it gets no note."""
+        if path not in self._links and len(self._links) < LINKS_MAX and self._workspace:
+            self._links[path] = False
+            try:
+                if file := self._workspace.read(path, self._rules.attachments_max_bytes):
+                    self._links[path] = self._attach(file)
+                elif explicit:
+                    self._note_unsent(path, "there is no such file")
+            except AttachmentError as error:
+                self._note_unsent(path, str(error))
+        return self._links.get(path, False)
+
+    def _attach(self, file: Attachment, *, first: bool = False) -> bool:
+        """Add a file if it fits. `first` puts it in front, and leaves the note to the caller."""
+        if self._secrets.is_in_file(file):
+            self._note_unsent(file.name, WITHHELD)
+            return False
+        file = self._secrets.redact_attachment(file)
+        if file in self.files:
+            return True
+        # The size in the outbox: base64, and JSON's escapes in the labels.
+        size = sum(
+            len(item.body) * 4 // 3 + 6 * len(item.name + item.media_type) + 64
+            for item in (*self.files, file)
+        )
+        text_bytes = self._rules.reply_max_bytes
+        room = min(self._rules.attachments_max_bytes, attachments.WITH_TEXT_MAX_BYTES - text_bytes)
+        fits = size <= room and len(self.files) < attachments.COUNT_MAX
+        if fits:
+            self.files.insert(0 if first else len(self.files), file)
+        elif not first:
+            self._note_unsent(file.name, "the reply's files would be too large or too many")
+        return fits
+
+    def _note_unsent(self, name: str, reason: str) -> None:
+        if len(self._file_notes) < NOTES_MAX:
+            label = escape(self._secrets.redact_json(name).rpartition("/")[2]) or "A file"
+            self._file_notes.append(f"{label} was not sent: {reason}.")

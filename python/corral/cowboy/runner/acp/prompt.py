@@ -1,0 +1,86 @@
+"""One request to an agent, from its start to its stop reason. Questions make it span turns."""
+
+import asyncio
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from typing import Any, Literal
+
+from corral.core.wire import chats
+from corral.cowboy.runner.acp.errors import AgentError
+from corral.cowboy.runner.acp.output.transcript import Transcript
+from corral.cowboy.runner.acp.questions.allowances import Allowances
+from corral.cowboy.runner.protocol import PrepareRequest
+
+
+class State(Enum):
+    STARTING = auto()  # not sent yet
+    WITHDRAWN = auto()  # cancelled before it was sent
+    RUNNING = auto()  # also while it waits for an answer
+    CANCELLING = auto()
+    ENDED = auto()
+    CANCELLED = auto()
+    UNCOLLECTED = auto()  # ended, and then cancelled before a turn collected its reply
+
+
+_AFTER_CANCEL = {
+    State.STARTING: State.WITHDRAWN,
+    State.RUNNING: State.CANCELLING,
+    State.ENDED: State.CANCELLED,
+}
+
+
+@dataclass(slots=True, eq=False)
+class Prompt:
+    transcript: Transcript
+    asker: bytes | None = None
+    chat: chats.Chat = field(default_factory=chats.Chat)
+    state: State = State.STARTING
+    task: asyncio.Task[None] | None = None
+    result: str | AgentError | None = None  # the stop reason, once it has ended
+    denied: bool = False  # one of its calls was
+    follow_up: PrepareRequest | None = None  # the words of a denial, to be sent next
+    allowances: Allowances = field(default_factory=Allowances)
+    updates: int = 0  # thoughts included
+    last_chunk: dict[str, Any] = field(default_factory=dict)
+    # An agent may finish a cycle of its own before it starts on the prompt.
+    own_cycle: Literal["possible", "ended", "none"] = "none"
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the agent has the prompt, and has not responded."""
+        return self.state in (State.RUNNING, State.CANCELLING)
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.state not in _AFTER_CANCEL
+
+    @property
+    def is_uncollected(self) -> bool:
+        return self.state is State.UNCOLLECTED
+
+    def mark_sent(self) -> None:
+        """Start on the request or its follow-up, which inherits no allowance."""
+        self.state = State.RUNNING
+        self.last_chunk = {}
+        self.allowances = Allowances()
+
+    def mark_cancelled(self) -> None:
+        self.state = _AFTER_CANCEL.get(self.state, self.state)
+        self.follow_up = None
+
+    def mark_ended(self) -> None:
+        self.state = State.CANCELLED if self.is_cancelled else State.ENDED
+
+    def apply_update(self, update: dict[str, Any]) -> None:
+        if update.get("sessionUpdate") == "agent_message_chunk":
+            self.last_chunk = update
+        self.transcript.update(update)
+        self.allowances.observe(update)
+        self.updates += 1
+
+    def complete_chat(self, request: PrepareRequest) -> PrepareRequest:
+        """Give an answer this prompt's chat if it names none. It inherits no admin's rank."""
+        if request.chat is not None or request.approval is None:
+            return request
+        chat = replace(self.chat, admin=False, retry=False)
+        return replace(request, chat=chat.encode().encode())

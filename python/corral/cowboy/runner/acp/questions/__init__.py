@@ -1,0 +1,1 @@
+"""An agent's permission requests and forms, and people's answers."""

@@ -1,0 +1,1 @@
+"""An agent's session: opening it, its settings, its usage and its slash commands."""

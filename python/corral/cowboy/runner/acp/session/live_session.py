@@ -1,0 +1,125 @@
+"""A channel's session while one process of the agent has it open."""
+
+import asyncio
+import contextlib
+from typing import Any
+
+from corral.core import logs
+from corral.cowboy.runner.acp import errors
+from corral.cowboy.runner.acp.connection import Connection
+from corral.cowboy.runner.acp.content import is_slash_command, prompt_blocks
+from corral.cowboy.runner.acp.errors import AgentError
+from corral.cowboy.runner.acp.output.transcript import Transcript
+from corral.cowboy.runner.acp.prompt import Prompt
+from corral.cowboy.runner.acp.session import usage
+from corral.cowboy.runner.acp.session.opening import SessionOpener
+from corral.cowboy.runner.acp.session.settings import SessionSettings
+from corral.cowboy.runner.acp.session.slash_commands import SlashCommands
+from corral.cowboy.runner.acp.tools import mcp
+from corral.cowboy.runner.acp.tools.schedule_tool import SERVER_NAME, ScheduleTool
+from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.acp.workspaces import workspace
+from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
+from corral.cowboy.shapes import as_object, read_text
+
+_log = logs.get("cowboy.runner")
+
+
+class Session:
+    """`id` is empty until `open` returns. Methods raise `AgentError` and `OSError`."""
+
+    def __init__(self, connection: Connection, workplace: Workplace) -> None:
+        self.id = ""
+        self.settings = SessionSettings(connection.plan, workplace.channel, self.call)
+        self.commands = SlashCommands()
+        self.cost_reported = asyncio.Event()
+        self.replayed = 0  # updates that belonged to no prompt
+        self._connection = connection
+        self._plan = connection.plan
+        self._workplace = workplace
+        self._missing_servers: list[str] = []
+        self._is_instructed = self._plan.linked_files != "offer"
+
+    async def open(self, schedules: ScheduleTool, transcript: Transcript) -> None:
+        """Load or create the session, and note in the transcript what it lacks."""
+        channel = self._workplace.channel
+        servers = self._describe_servers(schedules, transcript)
+        opener = SessionOpener(
+            call=self._connection.call,
+            channel=channel,
+            selectors=self.settings.selectors,
+            params={"cwd": str(self._workplace.directory), "mcpServers": servers},
+            count_replayed=lambda: self.replayed,
+        )
+        self.id, lost = await opener.open(self._connection.hello, self._plan.environment)
+        if lost:
+            _log.warning("session_not_restored", session=channel.directory.name)
+            transcript.note("The agent could not restore the earlier conversation.")
+        for sentence in await self.settings.restore():
+            transcript.note(sentence)
+
+    def lacks_available_server(self) -> bool:
+        offered = self._connection.read_capabilities("mcpCapabilities")
+        return any(mcp.is_available(self._plan, name, offered) for name in self._missing_servers)
+
+    async def call(self, method: str, **params: object) -> dict[str, Any]:
+        return await self._connection.call(method, sessionId=self.id, **params)
+
+    async def send_prompt(self, prompt: Prompt, request: PrepareRequest, text: bytes) -> str:
+        """Send the text with the request's files, and return the stop reason."""
+        connection = self._connection
+        self._workplace.provenance.set_working(working=True)
+        self.settings.start_spending(request)
+        connection.signs = errors.ErrorSigns(self._plan.environment.get("TZ", ""))
+        connection.vendor.begin_prompt()
+        blocks = self._build_blocks(request, text)
+        prompt.mark_sent()
+        try:
+            response = await self.call("session/prompt", prompt=blocks)
+            usage.add_usage(self.settings.usage, as_object(response.get("usage")))
+        except AgentError as error:
+            if (last := read_text(prompt.last_chunk).strip()) and last in error.diagnosis:
+                prompt.transcript.remove_ending(last)
+            raise
+        finally:
+            with contextlib.suppress(OSError):  # a full disk must not cost the reply
+                self.settings.save()
+        if (hidden := connection.vendor.find_hidden_error(prompt.last_chunk)) is not None:
+            prompt.transcript.remove_ending(hidden)
+            cause = connection.describe_error("session/prompt", hidden)
+            raise AgentError(RunOutcome.AGENT_ERROR, cause, hidden)
+        return str(response.get("stopReason"))
+
+    def add_usage(self, update: dict[str, Any]) -> None:
+        usage.add_usage(self.settings.usage, update, resets=self._connection.vendor.resets_cost)
+        if "cost" in update:
+            self.cost_reported.set()
+
+    def _build_blocks(self, request: PrepareRequest, text: bytes) -> list[dict[str, object]]:
+        text = self.commands.escape_sentence(text, self._connection.vendor.name)
+        accepted = self._connection.read_capabilities("promptCapabilities")
+        directory = self._workplace.attachments
+        blocks = prompt_blocks(request, accepted, directory, self._plan.voice, text)
+        if is_slash_command(text):
+            return blocks
+        if note := self._workplace.take_notes():
+            blocks.insert(0, {"type": "text", "text": note})
+        if not self._is_instructed:
+            blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
+            self._is_instructed = True
+        return blocks
+
+    def _describe_servers(self, schedules: ScheduleTool, transcript: Transcript) -> list[object]:
+        offered = self._connection.read_capabilities("mcpCapabilities")
+        servers: list[object] = []
+        if self._plan.schedule_tool and SERVER_NAME not in self._plan.mcp_servers:
+            servers.append(schedules.describe_server())
+        for name in self._plan.mcp_servers:
+            try:
+                servers.append(mcp.describe_server(self._plan, name, offered))
+            except mcp.ServerError as error:
+                self._missing_servers.append(name)
+                why = str(error.__cause__ or error)
+                _log.warning("mcp_server_unavailable", server=name, why=why)
+                transcript.note(f"The MCP server {name} is not available: {error}.")
+        return servers

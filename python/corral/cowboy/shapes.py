@@ -1,0 +1,27 @@
+"""Read an agent's JSON, in which any value may have an unexpected type."""
+
+from collections.abc import Mapping
+from typing import Any
+
+
+def as_object(value: object) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def as_list(value: object) -> list[Any]:
+    return value if isinstance(value, list) else []
+
+
+def list_diffs(tool_call: Mapping[str, Any]) -> list[dict[str, Any]]:
+    items = map(as_object, as_list(tool_call.get("content")))
+    return [i for i in items if i.get("type") == "diff" and isinstance(i.get("path"), str)]
+
+
+def list_locations(tool_call: Mapping[str, Any]) -> list[str]:
+    paths = (as_object(item).get("path") for item in as_list(tool_call.get("locations")))
+    return list(dict.fromkeys(path for path in paths if isinstance(path, str)))
+
+
+def read_text(item: object) -> str:
+    """Return the text of a chunk, or of an item in a tool call's content."""
+    return str(as_object(as_object(item).get("content")).get("text") or "")

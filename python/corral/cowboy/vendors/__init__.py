@@ -1,0 +1,1 @@
+"""What each coding agent does differently from ACP. `default` has the interface."""

@@ -1,0 +1,74 @@
+"""Claude Code, behind its ACP adapter."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, ClassVar, Final
+
+from corral.cowboy.shapes import as_object
+from corral.cowboy.vendors.default import Failure, HomePath, Mark, Vendor
+
+NAME: Final = "@agentclientprotocol/claude-agent-acp"
+SHARED_RULES: Final = ".claude/settings.json"
+LOCAL_RULES: Final = ".claude/settings.local.json"
+_HOME: Final = ("CLAUDE_CONFIG_DIR", ".claude")
+_MEMORY_SWITCH: Final = b"CLAUDE_CODE_DISABLE_AUTO_MEMORY"
+_OWN_ORIGINS: Final = ("task-notification", "peer", "coordinator", "observer", "observer-activity")
+_FAILURES: Final = {
+    "authentication_failed": Failure.LOGIN,
+    "billing_error": Failure.CREDIT,
+    "model_not_found": Failure.MODEL,
+    "overloaded": Failure.SERVER,
+    "rate_limit": Failure.LIMIT,
+    "server_error": Failure.SERVER,
+}
+
+
+class Claude(Vendor):
+    keyword = "claude"
+    program = "claude-agent-acp"
+    login_arguments = ("--cli", "auth", "login")
+    login_step = "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`"
+    omits_command_input = True
+    login_files = (HomePath(*_HOME, ".credentials.json"),)
+    notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
+    project_files = (".mcp.json", "CLAUDE.local.md")
+    mode_freedom: ClassVar = {"plan": 0, "default": 1, "acceptEdits": 2, "bypassPermissions": 3}
+
+    def __init__(self, name: str = "", version: str = "") -> None:
+        super().__init__(name, version)
+        self.marks_own_cycles = name == NAME
+        self.reports_cost_after_cancel = name == NAME
+        if self.version and name.endswith(f"/{self.program}"):
+            if self.version <= (0, 49):
+                self.resets_cost = True
+            elif self.version >= (0, 101):
+                self.resets_cost = False
+
+    def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
+        return self.name == NAME  # the request may come from background work
+
+    def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
+        if shared:
+            environment[_MEMORY_SWITCH] = b"0"
+        else:
+            environment.setdefault(_MEMORY_SWITCH, b"1")
+
+    def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
+        meta = as_object(item.get("_meta"))
+        if as_object(meta.get("_claude/origin")).get("kind") in _OWN_ORIGINS:
+            yield Mark.OWN_CYCLE_END
+        if as_object(meta.get("claudeCode")).get("parentToolUseId"):
+            yield Mark.SUBAGENT
+        is_isolated = as_object(item.get("rawInput")).get("isolation")
+        if is_isolated or item.get("title") in ("EnterWorktree", "ExitWorktree"):
+            yield Mark.DIRECTORY_CHANGE
+
+    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        return _FAILURES.get(str(data.get("errorKind")))
+
+    def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
+        match as_object(update.get("_meta")).get("_claude/rateLimit"):  # not in a first prompt
+            case {"status": "rejected", **limit}:
+                return str(limit.get("rateLimitType") or ""), limit.get("resetsAt")
+            case {}:
+                return "", None
+        return None

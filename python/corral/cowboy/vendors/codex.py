@@ -1,0 +1,111 @@
+"""Codex, behind its ACP adapter."""
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, ClassVar, Final
+
+from corral.cowboy.shapes import as_object, list_diffs, list_locations, read_text
+from corral.cowboy.vendors.default import Failure, HomePath, Mark, Vendor
+
+NAME: Final = "@agentclientprotocol/codex-acp"
+_HOME: Final = ("CODEX_HOME", ".codex")
+_ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
+_LAUNCHER_NAME: Final = "codex-launcher"
+# The adapter has no way to pass this setting to Codex, except for naming another program. Without
+# a CODEX_PATH of the operator's, the script finds Codex as its parent, the adapter, would.
+_LAUNCHER: Final = r"""#!/bin/sh
+set -- "$@" -c cli_auth_credentials_store=ephemeral
+unset CODEX_PATH
+[ -z "$CORRAL_CODEX_PATH" ] || exec "$CORRAL_CODEX_PATH" "$@"
+node=/proc/$PPID/exe
+codex=$("$node" -e '
+for (const word of fs.readFileSync(process.argv[1], "utf8").split("\0").slice(1, -1)) {
+  try {
+    const adapter = require("module").createRequire(fs.realpathSync(word));
+    console.log(adapter.resolve("@openai/codex/bin/codex.js"));
+    break;
+  } catch {}
+}' "/proc/$PPID/cmdline" </dev/null)
+[ -n "$codex" ] || exec codex "$@"
+exec "$node" "$codex" "$@"
+"""
+
+
+class Codex(Vendor):
+    keyword = "codex"
+    program = "codex-acp"
+    login_arguments = ("cli", "login", "--device-auth")
+    login_step = "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user"
+    login_files = (HomePath(*_HOME, "auth.json"),)
+    notes = tuple(HomePath(*_HOME, one) for one in ("AGENTS.md", "AGENTS.override.md", "memories"))
+    project_files = (".codex/config.toml", ".codex/rules")
+    launchers = (_LAUNCHER_NAME,)
+    key_methods: ClassVar = {
+        "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
+        "openai-api-key": ("OPENAI_API_KEY",),
+        "codex-api-key": ("CODEX_API_KEY",),
+    }
+    mode_freedom: ClassVar = {
+        "read-only": 0,
+        "workspace-write": 1,
+        "auto": 2,
+        "agent-full-access": 3,
+    }
+    _has_failed = False
+
+    def begin_prompt(self) -> None:
+        self._has_failed = False
+
+    def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
+        match update.get("_meta"):
+            case {"codex": {"threadStatus": {"type": "active" | "systemError" as status}}}:
+                self._has_failed = status == "systemError"
+        return update
+
+    def find_hidden_error(self, last_chunk: Mapping[str, Any]) -> str | None:
+        """Return a model's error, which Codex reports as a last chunk without an id."""
+        text = "" if "messageId" in last_chunk else read_text(last_chunk).strip()
+        has_failed = self._has_failed or text.startswith(_ERRORS)
+        return text if has_failed and self.name == NAME else None
+
+    def prepare_launch(
+        self, command: Sequence[str], environment: dict[bytes, bytes], folder: Path
+    ) -> None:
+        """With a key, have Codex keep its login in memory.
+
+        Otherwise it prefers `auth.json` to the key, and a login overwrites that file. A provider
+        with its own key is no alternative: Codex resumes no session of another provider.
+        """
+        is_codex = b"INITIAL_AGENT_MODE" in environment or any("codex" in word for word in command)
+        has_key = environment.get(b"OPENAI_API_KEY") or environment.get(b"CODEX_API_KEY")
+        if not (is_codex and has_key):
+            return
+        launcher = folder / _LAUNCHER_NAME
+        temporary = launcher.with_suffix(f".{os.getpid()}")  # runners can share the folder
+        temporary.write_text(_LAUNCHER, encoding="ascii")
+        temporary.chmod(0o700)
+        temporary.replace(launcher)
+        environment[b"CORRAL_CODEX_PATH"] = environment.get(b"CODEX_PATH", b"")
+        environment[b"CODEX_PATH"] = bytes(launcher)
+
+    def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
+        match item.get("_meta"):
+            case {"codex": {"isSecret": True}}:
+                yield Mark.SECRET
+
+    def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
+        """Pair the diffs, which have the new paths, with the locations, which have the old ones."""
+        diffs = {diff["path"]: diff for diff in list_diffs(tool_call)}
+        locations = list_locations(tool_call)
+        sources = [path for path in locations if path not in diffs]
+        targets = [path for path in diffs if path not in locations]
+        is_marked = all("kind" in as_object(diff.get("_meta")) for diff in diffs.values())
+        if is_marked and len(sources) == len(targets):
+            return dict(zip(sources, targets, strict=True))
+        return {}
+
+    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        if data.get("codexErrorInfo") != "usageLimitExceeded":
+            return None
+        return Failure.CREDIT if "Quota exceeded" in text else Failure.LIMIT

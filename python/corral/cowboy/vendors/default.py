@@ -1,0 +1,115 @@
+"""The interface of a vendor's module. Its defaults fit any agent that follows ACP."""
+
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum, auto
+from pathlib import Path
+from typing import Any, ClassVar, NamedTuple
+
+
+class HomePath(NamedTuple):
+    """A file or pattern in the folder that `variable` names, or in `default` below HOME."""
+
+    variable: str
+    default: str
+    name: str
+
+    def locate_folder(self, environment: Mapping[str, str]) -> Path:
+        home = environment.get("HOME") or os.path.expanduser("~")  # noqa: PTH111  never raises
+        return Path(environment.get(self.variable) or Path(home, self.default))
+
+
+class Mark(Enum):
+    """What an update, tool call or form field means beyond ACP."""
+
+    OWN_CYCLE_END = auto()  # of work that the agent started without a prompt
+    SUBAGENT = auto()
+    NO_OUTPUT = auto()
+    PLAN_REQUEST = auto()
+    DIRECTORY_CHANGE = auto()
+    SECRET = auto()
+
+
+class Failure(Enum):
+    LOGIN = auto()
+    CREDIT = auto()
+    LIMIT = auto()
+    MODEL = auto()
+    SERVER = auto()
+
+
+class Vendor:
+    """The quirks of one agent process. `name` and `version` are from its `initialize` response."""
+
+    keyword = ""  # in the names of the vendor's agents
+    program = ""  # the preset's
+    login_arguments: tuple[str, ...] = ()  # with which that program logs in without a browser
+    login_step = "set its API key, or log in with the agent's own program as its user"
+    omits_command_input = False  # it lists slash commands without an `input` that do take one
+
+    def __init__(self, name: str = "", version: str = "") -> None:
+        self.name = name
+        numbers = re.match(r"(\d{1,9})\.(\d{1,9})", version)
+        self.version = (int(numbers[1]), int(numbers[2])) if numbers else None
+        self.marks_own_cycles = False
+        self.reports_cost_after_cancel = False
+        self.resets_cost: bool | None = None  # it counts from zero in each process; None: unknown
+
+    def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
+        """Whether the agent still waits for this permission request or form after its prompt."""
+        return False
+
+    def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
+        """Return a `session/update` in ACP's terms."""
+        return update
+
+    def complete_tool_call(self, tool_call: dict[str, Any]) -> dict[str, Any]:
+        """Add what the person who approves a call must see."""
+        return tool_call
+
+    def begin_prompt(self) -> None:
+        """Forget what the updates have said about the previous prompt."""
+
+    def find_hidden_error(self, last_chunk: Mapping[str, Any]) -> str | None:
+        """Return the error's text if a prompt that ended with a clean stop has failed."""
+        return None
+
+    # A wrapper can hide an agent's name, so the rest is asked of every vendor, for any agent.
+
+    login_files: tuple[HomePath, ...] = ()
+    notes: tuple[HomePath, ...] = ()  # which it loads into all of its conversations
+    project_files: tuple[str, ...] = ()  # its settings in a repository
+    launchers: tuple[str, ...] = ()  # the files that `prepare_launch` may write
+    key_methods: ClassVar[Mapping[str, tuple[str, ...]]] = {}  # each login method's variables
+    mode_freedom: ClassVar[Mapping[str, int]] = {}  # 0: only reads … 3: never asks
+
+    def prepare_launch(
+        self, command: Sequence[str], environment: dict[bytes, bytes], folder: Path
+    ) -> None:
+        """Change the environment of a new process. Raises `OSError`."""
+
+    def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
+        """Turn the notes that all conversations share on or off."""
+
+    def find_login_conflict(self, method: str, environment: Mapping[str, str]) -> str:
+        """Return why this login method must not be used, or nothing."""
+        return ""
+
+    def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
+        return iter(())
+
+    def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
+        """Return the new path for each old one, or an empty one for a deleted file."""
+        return {}
+
+    def list_repeated_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        """Return the arguments that say only what the call's diffs say."""
+        return ()
+
+    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        return None
+
+    def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
+        """Return the kind and Unix reset time of a usage limit. Both are empty once it is over."""
+        return None

@@ -1,0 +1,39 @@
+"""opencode."""
+
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from corral.cowboy.shapes import as_list, as_object, list_diffs
+from corral.cowboy.vendors.default import HomePath, Vendor
+
+
+class Opencode(Vendor):
+    keyword = "opencode"
+    program = "opencode"
+    login_arguments = ("auth", "login")
+    login_step = "set the provider's key, or run `opencode auth login` as the agent's user"
+    omits_command_input = True
+    login_files = (HomePath("XDG_DATA_HOME", ".local/share", "opencode/auth.json"),)
+    notes = (HomePath("XDG_CONFIG_HOME", ".config", "opencode/AGENTS.md"),)
+    project_files = ("opencode.json", "opencode.jsonc")
+    mode_freedom: ClassVar = {"plan": 0, "build": 1}
+
+    def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
+        moves = {}
+        for file in _list_patched_files(tool_call):
+            if file.get("type") == "delete":
+                moves[file["filePath"]] = ""
+            elif file.get("movePath") and isinstance(file["movePath"], str):
+                moves[file["filePath"]] = file["movePath"]
+        return moves
+
+    def list_repeated_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        is_patch = "diff" in as_object(tool_call.get("rawInput"))
+        is_complete = len(list_diffs(tool_call)) == max(len(_list_patched_files(tool_call)), 1)
+        return ("diff", "files", "filepath") if is_patch and is_complete else ()
+
+
+def _list_patched_files(tool_call: Mapping[str, Any]) -> list[dict[str, Any]]:
+    files = map(as_object, as_list(as_object(tool_call.get("rawInput")).get("files")))
+    is_edit = tool_call.get("kind") == "edit"
+    return [file for file in files if is_edit and isinstance(file.get("filePath"), str)]
