@@ -84,7 +84,7 @@ class ControlHandlers:
             },
             "sources": sources,
             "faults": [finding.as_dict() for finding in await self._faults.refresh()],
-            "warnings": [finding.as_dict() for finding in self._faults.warnings.values()],
+            "warnings": [finding.as_dict() for finding in self._faults.list_warnings()],
         }
 
     async def alerts(self, _request: Request) -> dict[str, object]:

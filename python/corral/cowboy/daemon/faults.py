@@ -31,6 +31,7 @@ class Faults:
         self.failed_runs: dict[str, int] = {}  # in a row, by source
         self.failing: dict[str, Finding | None] = {}
         self.warnings: dict[str, Finding] = {}  # of sources with too few failures for a fault
+        self._runner_warnings: list[Finding] = []
         self.disk: Finding | None = None
 
     async def refresh(self) -> list[Finding]:
@@ -47,11 +48,15 @@ class Faults:
         found = [*await self._read_runner_faults(), *self.failing.values(), self.disk]
         return [finding for finding in found if finding]
 
+    def list_warnings(self) -> list[Finding]:
+        return [*self._runner_warnings, *self.warnings.values()]
+
     async def _read_runner_faults(self) -> list[Finding]:
         daemon = self._daemon
         if daemon.runner is None:
             return []
         report = await asyncio.to_thread(read_report, daemon.settings.runner_socket(daemon.agent))
+        self._runner_warnings = report.warnings
         return report.faults
 
     async def _count_failed_runs(self, source: str) -> None:

@@ -20,6 +20,7 @@ from corral.core.notify import Notifier
 from corral.core.system import sockets
 from corral.core.text import storable
 from corral.cowboy.runner import protocol
+from corral.cowboy.runner.acp.workspaces.rights import find_restrictions
 from corral.cowboy.runner.active_runs import RunTable
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.plan import Plan
@@ -193,7 +194,8 @@ class _Runner:
         options = self._options
         faults = find_missing(options.plans.values(), options.inheritance)[:FAULTS_MAX]
         search_path = storable(options.inheritance.variables.get("PATH", ""))
-        report = Report(search_path=search_path, faults=faults)
+        warnings = find_restrictions(options.plans.values())[:FAULTS_MAX]
+        report = Report(search_path=search_path, faults=faults, warnings=warnings)
         if report == self._reported:
             return
         with contextlib.suppress(OSError):  # on a full disk, the next check tries again

@@ -18,6 +18,7 @@ class Report(BaseModel, defer_build=True):
 
     search_path: str = ""
     faults: list[Finding] = []
+    warnings: list[Finding] = []
 
 
 def write_report(socket: Path, report: Report) -> None:

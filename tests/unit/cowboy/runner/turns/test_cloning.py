@@ -256,7 +256,6 @@ async def test_a_branch_that_the_agent_named_is_continued_while_it_exists(shop):
     ("script", "base", "reason"),
     [
         (PLAIN, "nonesuch", "base_branch nonesuch does not exist"),
-        (f"{PLAIN}; git switch -q --orphan new", "", "current branch has no commits"),
         (f"{SOURCES['blobless']} --no-checkout; rm -rf remote", "", "it is a partial clone"),
     ],
 )
@@ -265,10 +264,19 @@ async def test_a_refusal_gives_the_reason(shop, script, base, reason):
     assert reason in (await shop.runner.run("hello")).detail
 
 
-async def test_lfs_files_have_their_content_or_the_project_is_refused(shop):
+async def test_a_source_on_an_empty_branch_gives_an_empty_clone_and_says_why(shop):
+    remarks = await shop.open(f"{PLAIN}; git switch -q --orphan new")
+    assert "current branch has no commits" in remarks
+    assert shop.run("ls; git show main:file") == "two"
+
+
+async def test_lfs_files_have_their_content_or_the_reply_says_so(shop):
     if not shutil.which("git-lfs"):
-        await shop.start(f"{PLAIN}; hook .git/lfs/objects/ab/cd/abcd")
-        assert "git-lfs is not on the agent's PATH" in (await shop.runner.run("hello")).detail
+        remarks = await shop.open(f"""{PLAIN}; echo 'file filter=lfs' >.gitattributes; git add .
+            {COMMIT} Big; hook .git/lfs/objects/ab/cd/abcd; hook .git/hooks/post-checkout 'exit 2'
+            git config filter.lfs.clean 'git-lfs clean'; git config filter.lfs.required true""")
+        assert "git-lfs is not on the agent's PATH" in remarks
+        assert shop.run("cat file") == "two"
         return
     await shop.open(f"""{PLAIN}; git lfs install --local; git lfs track big; echo content >big
         git add .; {COMMIT} Big""")

@@ -4,6 +4,7 @@ import contextlib
 import os
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -45,22 +46,32 @@ def without_root():
     ("path", "checkout", "changed", "mode", "problem"),
     [
         ("shop", "shared", "shop", 0o555, "shop cannot be written"),
-        ("shop", "shared", "shop", 0o333, "shop cannot be read"),
-        ("shop", "clone", ".", 0, "shop cannot be read"),
+        ("shop", "shared", "shop", 0o333, "shop cannot be listed"),
+        ("shop", "shared", "shop", 0, "shop cannot be read"),
         ("shop", "clone", "shop/.git", 0, "shop/.git cannot be read"),
         ("shop/.git", "clone", "shop/.git/HEAD", 0, "HEAD cannot be read"),
         ("linked", "clone", "shop/.git/objects/ab", 0, "objects/ab cannot be read"),
     ],
 )
-def test_the_path_without_access_is_named(top, path, checkout, changed, mode, problem):
+def test_the_path_without_access_is_named_in_a_warning(
+    top, capsys, path, checkout, changed, mode, problem
+):
     project = {"path": str(top / path), "checkout": checkout}
     (top / "shop").chmod(0o777 if checkout == "shared" else 0o555)
     with without_root():
         assert find_project_problem(project) is None
         (top / changed).chmod(mode)
-        with pytest.raises(ConfigError, match=problem) as caught:
-            projects.check({"shop": project}, None)
-    assert "owner, group, mode" in caught.value.hint
+        projects.check({"shop": project}, None)
+    printed = capsys.readouterr().err
+    assert problem in printed
+    assert "owner, group, mode" in printed
+
+
+def test_a_project_that_cannot_be_reached_is_refused(top):
+    (top / "shop/.git").rename(top / "moved")  # root would see it
+    top.chmod(0)
+    with without_root(), pytest.raises(ConfigError, match="shop cannot be read"):
+        projects.check({"shop": {"path": str(top / "shop")}}, None)
 
 
 def test_an_empty_mount_point_is_not_blamed_on_its_mode(top, monkeypatch):
@@ -95,9 +106,19 @@ async def test_a_warm_agent_shares_its_files_and_stops_without_access(runner, to
     await runner.start(projects={"shop": shop}, default_project="shop")
     assert await runner.say("sh touch new; stat -c %a new") == "664"
     assert not any(path.stat().st_mode & 0o077 for path in runner.channels.rglob("*"))
-    (top / "shop").chmod(0o555)
+    (top / "shop").chmod(0)
     with without_root():
         result = await runner.run("hello")
         assert "project shop" in runner.list_missing()
     assert result.outcome == "start_failed"
-    assert "shop cannot be written" in result.detail
+    assert "shop cannot be read" in result.detail
+
+
+async def test_an_agent_works_in_a_read_only_project(runner, top):
+    (top / "shop").chmod(0o555)
+    shop = {"path": str(top / "shop"), "checkout": "shared"}
+    await runner.start(projects={"shop": shop}, default_project="shop")
+    access = os.access
+    with mock.patch("os.access", lambda path, mode: access(path, mode) and not mode & os.W_OK):
+        assert await runner.say("sh ls -A") == ".git"
+        assert "project shop" not in runner.list_missing()

@@ -204,7 +204,8 @@ class _Builder:
         if not self._source.has_lfs_files:
             return
         if not shutil.which("git-lfs", path=self._git.environment.get("PATH")):
-            raise SourceError("it uses Git LFS, and git-lfs is not on the agent's PATH")
+            self._absent.append("the content of Git LFS files (git-lfs is not on the agent's PATH)")
+            return
         self._configure(*_LFS)
         target = self._directory / ".git/lfs"
         target.mkdir(exist_ok=True)
@@ -255,7 +256,10 @@ class _Builder:
         commit = await self._fetch_head() if base == "HEAD" else self._source.refs[base].commit
         if not commit:
             await self._run("symbolic-ref", "HEAD", f"refs/heads/{branch}")
-            self._sentences.append("The clone starts empty: the project has no commits.")
+            reason = "the project has no commits"
+            if self._source.refs:
+                reason = "the project's current branch has no commits, and it has no `base_branch`"
+            self._sentences.append(f"The clone starts empty: {reason}.")
             return
         await self._run("checkout", "--quiet", "--force", "-B", branch, commit, "--")
         name = "a detached HEAD" if base == "HEAD" else escape(_shorten(base))
@@ -263,14 +267,14 @@ class _Builder:
         await self._describe_unpushed()
 
     async def _fetch_head(self) -> str:
-        """Return the commit of the source's detached HEAD, or nothing if the source is empty."""
+        """Return the commit of the source's detached HEAD, or nothing if its branch is empty."""
         try:
             await self._run(*_FETCH, self._source.given_path, f"+HEAD:{CLONED_REFS}/HEAD")
-        except CommandError as error:
-            if not self._source.refs:
-                return ""
-            reason = "its current branch has no commits, and it has no base_branch"
-            raise SourceError(reason, str(error)) from error
+        except CommandError:
+            is_detached = not (self._source.git_directory / "HEAD").read_bytes().startswith(b"ref:")
+            if is_detached:
+                raise
+            return ""
         return await self._run("rev-parse", f"{CLONED_REFS}/HEAD")
 
     async def _copy_safeguards(self) -> None:

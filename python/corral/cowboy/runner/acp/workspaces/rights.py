@@ -4,11 +4,14 @@ import contextlib
 import os
 import pwd
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from corral.core.diagnosis.findings import Finding, warning
 from corral.core.system.mounts import is_usable_folder
+from corral.core.text import storable
+from corral.cowboy.runner.plan import AcpPlan, Plan
 
 # The check is frequent, so it leaves out single loose objects.
 _REPOSITORY_PARTS = (
@@ -19,19 +22,41 @@ _REPOSITORY_PARTS = (
 
 class Denial(NamedTuple):
     path: Path
-    problem: Literal["cannot be read", "cannot be written"]
+    problem: Literal["cannot be read"]
 
 
 def find_denial(project: Mapping[str, str]) -> Denial | None:
-    """Return what this user may not do in a project. A clone's source need not be writable."""
+    """Return what keeps this user from working in a project. It need not be writable."""
     top = Path(project["path"])
     is_shared = project.get("checkout") == "shared"
+    if is_shared and is_usable_folder(top):
+        return None
     for path in [top] if is_shared else _list_repository(top):
         if _is_unreadable(path):
             return Denial(path, "cannot be read")
-    if is_shared and not os.access(top, os.W_OK) and is_usable_folder(top):
-        return Denial(top, "cannot be written")
     return None
+
+
+def find_restrictions(plans: Iterable[Plan]) -> list[Finding]:
+    """Return one warning for each restricted project, however many sources have it."""
+    found: list[Finding] = []
+    for plan in plans:
+        if isinstance(plan, AcpPlan):
+            found += check_shared_projects(plan.projects)
+    return list(dict.fromkeys(found))
+
+
+def check_shared_projects(projects: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
+    """Warn of each shared project in which this user can work, but not list or create files."""
+    for name, project in projects.items():
+        path = project["path"]
+        if project.get("checkout") != "shared" or not is_usable_folder(path):
+            continue
+        rights = {"listed": os.R_OK, "written": os.W_OK}
+        if denied := [verb for verb, mode in rights.items() if not os.access(path, mode)]:
+            text = f"{path} cannot be {' or '.join(denied)} by the agent's user"
+            hint = "unless you intend that, check its owner, group, mode and mount"
+            yield warning(f"project {name}", "project_restricted", storable(text), hint)
 
 
 @contextlib.contextmanager
