@@ -2,6 +2,12 @@
 
 import sys
 
+# `python -m corral.…` puts the current directory on the module path. An agent may write there.
+if sys.argv[:1] == ["-m"] and not sys.flags.safe_path:
+    _module = sys.orig_argv[-len(sys.argv)].removeprefix("-m")
+    if _module.startswith("corral.") and __path__[0] != f"{sys.path[0]}/corral":
+        del sys.path[0]
+
 from corral.renamed import Finder
 
 __version__ = "0.5.0"

@@ -25,6 +25,7 @@ ENV_FILE: Final = "env"
 # The bridge's proxy and certificates. People source `env`, which must not change their own proxy.
 NETWORK_FILE: Final = "network.json"
 EXPORT: Final = re.compile(r"export ([A-Z][A-Z0-9_]*)=(.*)")
+_SETTING_PREFIXES: Final = ("COWBOY_", "TAMQ_", "BRIDGE_", "GATEWAY_")
 HOST_FILES: Final = {
     "BRIDGE_CONFIG": "a2a-bridge/settings.json",
     "GATEWAY_CONFIG": "a2a-gateway/settings.json",
@@ -115,6 +116,21 @@ def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[st
                 variables.pop(name, None)
             variables |= network
     return variables
+
+
+def build_variables(directories: Sequence[Path], search_path: str) -> dict[str, str]:
+    """Return the environment for the services' programs.
+
+    A deployment supplies only their settings and its proxy, so it cannot choose what code runs.
+    """
+
+    def is_setting(name: str) -> bool:
+        return name.startswith(_SETTING_PREFIXES) or name in proxies.VARIABLES
+
+    merged = environment(directories, os.environ)
+    settings = {name: value for name, value in merged.items() if is_setting(name)}
+    others = {name: value for name, value in os.environ.items() if not is_setting(name)}
+    return others | settings | {"PATH": search_path}
 
 
 def of_host(etc: Path = Path("/etc")) -> dict[str, str]:

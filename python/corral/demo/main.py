@@ -37,7 +37,7 @@ from corral.demo.scenarios.faults import Fault, inject
 from corral.demo.scenarios.mentions import Mentions, add_turns, allow_posts
 from corral.demo.scenarios.wakes import TAMQ, Wakes
 from corral.demo.workload import send_all
-from corral.local import hints
+from corral.local import hints, own_path
 from corral.local.servers import synapse, wait
 from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.supervisor import Supervisor
@@ -368,6 +368,7 @@ def parse(argv: Sequence[str]) -> Settings:
     )  # fmt: skip
 
 
+@own_path.restrict_path()
 def main(argv: Sequence[str]) -> int:
     try:
         settings = parse(argv)

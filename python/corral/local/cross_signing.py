@@ -25,6 +25,7 @@ from corral.core import files
 from corral.local.config.accounts import list_accounts
 from corral.local.servers import wait
 from corral.local.servers.redis import write_private
+from corral.local.terminal import has_terminal as has_terminal  # noqa: PLC0414
 
 PLAN_FILE: Final = "cross-signing.json"
 ANSWER_WAIT_S: Final = 600.0
@@ -36,16 +37,6 @@ With them, apps mark the agent's answers as unverified, and some cannot read the
 Corral can replace the keys. That cannot be undone: the account's other sessions become
 unverified, and its contacts see that its identity changed. Agree only if the agent alone uses it.
 Replace the cross-signing keys of {user_id}? [y/N] """
-
-
-def has_terminal() -> bool:
-    """A background job has none: reading would stop it."""
-    if not all(stream and stream.isatty() for stream in (sys.stdin, sys.stderr)):
-        return False
-    try:
-        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-    except OSError:  # no job control
-        return True
 
 
 def store_plan(directory: Path, *, replace: Collection[str], ask: Collection[str]) -> None:

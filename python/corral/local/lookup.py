@@ -8,12 +8,18 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
-from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.local import hints, unit_file
-from corral.local.stack import lifecycle, location
+from corral.core.errors import ConfigError, UnavailableError, UsageError
+from corral.core.text import printable
+from corral.local import hints, terminal, unit_file
+from corral.local.stack import lifecycle, location, trust
+from corral.local.unit_file import find_service as find_service  # noqa: PLC0414
 
 MARKS: Final = ("env", "corral.toml", "bridge.json")  # a restored deployment has no `env` yet
-KINDS: Final = (location.BRIDGE, location.ACCOUNT, location.UP)
+KINDS: Final = location.KINDS
+_QUESTION: Final = """\
+{place} may be a deployment of Corral 0.1 or 0.2.
+An agent or a cloned repository could also have put it there, to run programs as you.
+Did you create it, and should Corral use it from now on? [y/N] """
 
 
 class Purpose(Enum):
@@ -21,6 +27,7 @@ class Purpose(Enum):
     CHECK = auto()  # `up --check`
     INSTALL = auto()  # `service install` with flags
     MANAGE = auto()  # any other `service` command
+    BACK_UP = auto()  # `backup`
     USE = auto()  # any other command
 
 
@@ -34,26 +41,31 @@ def find_deployment(
     """Return the deployment's directory, and name it on standard error if there was a choice.
 
     `chosen` is `--dir`, `config` is `--config`, and `kind` is what the other flags ask for, if
-    anything. Raises `UsageError` if the purpose needs an existing deployment and there is none.
+    anything. Raises `UsageError` if the purpose needs an existing deployment and there is none,
+    and `ConfigError` if it needs a `.corral` folder that the user has not named.
     """
     if chosen:
-        if purpose is Purpose.USE and not _exists(chosen):
+        if purpose in (Purpose.USE, Purpose.BACK_UP) and not _exists(chosen):
             raise _explain_absence(str(chosen))
+        trust.record_trust(chosen)
         return chosen.resolve()
-    default = location.default_directory(kind or location.UP).resolve()
     if purpose is Purpose.START:
-        return default
+        return _find_default(kind)
     service = find_service()
     if config:
-        return service if service and _uses_config(service, config) else default
+        return service if service and _uses_config(service, config) else _find_default(kind)
+    means_service = purpose is Purpose.MANAGE and service
+    if purpose is not Purpose.INSTALL and not means_service:
+        _review_old_places(purpose, service, kind)
     ranked = _rank_deployments(service)
     if purpose is Purpose.INSTALL:
         _check_installed_here(service)
-        found = service or default
-    elif purpose is Purpose.MANAGE and service:
+        found = service or _find_default(kind)
+    elif means_service and service:
         found = service
     elif purpose is Purpose.CHECK:
-        found = next((one for one in ranked if _may_have_kind(one, kind)), default)
+        matching = [one for one in ranked if _may_have_kind(one, kind)]
+        found = matching[0] if matching else _find_default(kind)
     elif ranked:
         found = ranked[0]
     else:
@@ -64,16 +76,83 @@ def find_deployment(
     return found
 
 
-def find_service() -> Path | None:
-    """Return the deployment of `corral service`, if there is one."""
-    with suppress(CorralError, OSError):
-        return unit_file.read_directory()
-    return None
-
-
 def list_places() -> list[Path]:
-    """Return every directory that may hold a deployment of the current directory."""
-    return [place.resolve() for place in location.candidates(location.BRIDGE, location.UP)]
+    """Return every trusted directory that may hold a deployment of the current directory."""
+    places = location.candidates(location.BRIDGE, location.UP)
+    return [place.resolve() for place in places if _is_named(place)]
+
+
+def list_known() -> list[Path]:
+    """Return the deployments that commands find without `--dir`, from whichever directory."""
+    known = trust.list_trusted()
+    if service := find_service():
+        known.append(service)
+    with suppress(OSError):
+        known += [one for one in location.find_state_folder().glob("*/*") if one.name in KINDS]
+    return known
+
+
+def list_unnamed(kind: str | None = None) -> list[Path]:
+    """Return the deployments in `.corral` that the user has not named, without opening a file."""
+    marks = (*MARKS, lifecycle.LOCK_FILE)
+    return [
+        place
+        for place in map(location.default_directory, [kind] if kind else KINDS)
+        if not _is_named(place) and any(os.access(place / mark, os.F_OK) for mark in marks)
+    ]
+
+
+def _is_named(place: Path) -> bool:
+    if not location.is_old_place(place):
+        return True
+    return place.absolute() == find_service() or trust.is_trusted(place)
+
+
+def _find_default(kind: str | None) -> Path:
+    """Return this directory's deployment. An empty one never takes the place of an old one."""
+    place = location.default_directory(kind or location.UP)
+    if not _is_named(place) and not _ask_for_trust(place):
+        raise _explain_distrust(place)
+    return place.resolve()
+
+
+def _review_old_places(purpose: Purpose, service: Path | None, kind: str | None) -> None:
+    """Ask about, skip or refuse each `.corral` folder that the user has not named.
+
+    Nobody is asked if this directory has another deployment.
+    """
+    unnamed = list_unnamed(kind)
+    has_own = any(map(_exists, list_places())) or (service and _is_installed_here(service))
+    if not has_own:
+        unnamed = [place for place in unnamed if not _ask_for_trust(place)]
+    for place in unnamed:
+        # A scheduled backup must not turn to another deployment unnoticed.
+        if purpose in (Purpose.BACK_UP, Purpose.MANAGE) or not _rank_deployments(service):
+            raise _explain_distrust(place)
+        print(f"corral: warning: {_explain_distrust(place)}", file=sys.stderr)
+
+
+def _ask_for_trust(place: Path) -> bool:
+    if not terminal.has_terminal():
+        return False
+    question = _QUESTION.format(place=printable(str(place.absolute())))
+    print(question, end="", file=sys.stderr, flush=True)
+    try:
+        is_accepted = sys.stdin.readline().strip().lower() in ("y", "yes")
+    except (KeyboardInterrupt, UnicodeError):
+        print(file=sys.stderr)
+        raise _explain_distrust(place) from None
+    if is_accepted:
+        trust.record_trust(place)
+    return is_accepted
+
+
+def _explain_distrust(place: Path) -> ConfigError:
+    name = printable(str(place.absolute()))
+    return ConfigError(
+        f"not using {name}, because an agent or a cloned repository could have written it",
+        hint=f"if you created this deployment, pass --dir {place} once; otherwise remove it",
+    )
 
 
 def _rank_deployments(service: Path | None) -> list[Path]:

@@ -6,6 +6,8 @@ import subprocess
 from collections.abc import Iterable
 from typing import Final
 
+from corral.local import own_path
+
 QUERY_TIMEOUT_S: Final = 60
 
 
@@ -22,9 +24,15 @@ def find_unrooted(texts: Iterable[str]) -> str | None:
 
 def _has_root(path: str) -> bool:
     argv = ["nix-store", "--query", "--roots", path]
+    environment = os.environ | {"PATH": own_path.build_path()}
     try:
         roots = subprocess.check_output(
-            argv, stderr=subprocess.DEVNULL, text=True, errors="replace", timeout=QUERY_TIMEOUT_S
+            argv,
+            env=environment,
+            stderr=subprocess.DEVNULL,
+            text=True,
+            errors="replace",
+            timeout=QUERY_TIMEOUT_S,
         )
     except (OSError, subprocess.SubprocessError):
         return False

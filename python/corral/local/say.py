@@ -183,7 +183,7 @@ async def say(given: argparse.Namespace, output: Output | None = None) -> None:
 
 
 async def _find_deployment(chosen: Path | None) -> Path:
-    places = [chosen] if chosen else lookup.list_places()
+    places = [chosen] if chosen else await asyncio.to_thread(lookup.list_places)
 
     def running() -> list[Path]:
         return [
@@ -379,6 +379,8 @@ def main(argv: Sequence[str]) -> int:
         return 64 if error.code else 0
     output = Output("json" if given.json else "plain" if given.plain else "events")
     try:
+        if not given.dir and lookup.list_unnamed():  # Ctrl-C cannot end a question in a thread
+            given.dir = lookup.find_deployment(None)
         asyncio.run(say(given, output))
     except (CorralError, OSError, aiohttp.ClientError, redis.RedisError) as error:
         failure = error if isinstance(error, CorralError) else UnavailableError(str(error))

@@ -20,6 +20,7 @@ from corral.local import (
     cross_signing,
     hints,
     nix_store,
+    own_path,
     take_over,
     unit_file,
     up_options,
@@ -284,6 +285,7 @@ def uninstall() -> int:
 def _systemctl(*words: str) -> str:
     # `su` and cron do not set the runtime directory, through which systemctl finds the manager.
     environment = {"XDG_RUNTIME_DIR": f"/run/user/{os.geteuid()}", **os.environ}
+    environment["PATH"] = own_path.build_path()
     argv = ["systemctl", "--user", "--no-pager", *words]
     try:
         done = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)

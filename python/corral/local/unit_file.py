@@ -6,11 +6,12 @@ import re
 import shlex
 import sys
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from corral.core import files
-from corral.core.errors import UsageError
+from corral.core.errors import CorralError, UsageError
 
 UNIT: Final = "corral.service"
 VARIABLES_FILE: Final = "service.env"
@@ -57,6 +58,13 @@ def read_directory() -> Path | None:
     if directory := _read_mark(_MARK):
         return directory
     raise UsageError(f"`corral service` did not write {path}", hint="remove or rename it")
+
+
+def find_service() -> Path | None:
+    """Like `read_directory`, but a foreign or unreadable unit counts as none."""
+    with suppress(CorralError, OSError):
+        return read_directory()
+    return None
 
 
 def read_origin() -> Path | None:

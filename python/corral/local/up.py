@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local import account_up, start, take_over, up_options
+from corral.local import account_up, own_path, start, take_over, up_options
 from corral.local.command_line import hide_arguments
 from corral.local.config import file, last_start
 from corral.local.servers.redis import write_private
@@ -123,7 +123,10 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
         print(f"up: {error}", file=sys.stderr)
         return error.exit_code
     mode = Mode(owns_process, given.service)
-    return start.run_locked(given.dir, lambda: _build_parts(given, passwords), mode)
+    plans = [agent.sandbox_plan for agent in given.configuration.description.agents.values()]
+    writable = [path for plan in plans if plan for path in (*plan.writable, *plan.workplaces)]
+    with own_path.restrict_path([given.dir], writable):
+        return start.run_locked(given.dir, lambda: _build_parts(given, passwords), mode)
 
 
 def run_program(argv: Sequence[str]) -> int:

@@ -49,9 +49,10 @@ def backup(output: Output, folder: Path, deployment: Path | None = None) -> None
 
     if deployment := _choose_deployment(deployment):
         from corral.local.backups.create import create_backup
+        from corral.local.own_path import restrict_path
 
         os.umask(0o077)
-        with _report_outcome(deployment):
+        with restrict_path([deployment]), _report_outcome(deployment):
             done = create_backup(deployment, folder.absolute(), _print_progress)
     else:
         _prepare_process()
@@ -111,14 +112,14 @@ def restore(
 def _choose_deployment(chosen: Path | None) -> Path | None:
     """Without --dir, the host's services come before the current directory's deployment."""
     from corral.backup.paths import Host
-    from corral.local.lookup import find_deployment
+    from corral.local.lookup import Purpose, find_deployment
 
     if chosen:
         return find_deployment(chosen)
     if os.geteuid() == 0 and Host().places():
         return None
     try:
-        return find_deployment(None)
+        return find_deployment(None, Purpose.BACK_UP)
     except UsageError:
         return None
 
@@ -140,12 +141,13 @@ def _report_outcome(deployment: Path) -> Iterator[None]:
         raise
     finally:
         with contextlib.suppress(CorralError):
-            report_faults("backup", lines, programs.environment([deployment], os.environ))
+            variables = programs.build_variables([deployment], os.environ["PATH"])
+            report_faults("backup", lines, variables)
 
 
 def _restore_deployment(directory: Path, source: Path, *, replace: bool) -> list[str]:
     """Return the commands to run next."""
-    from corral.local import hints, unit_file
+    from corral.local import hints, own_path, unit_file
     from corral.local.backups.restore import restore
 
     start = "up"
@@ -153,7 +155,8 @@ def _restore_deployment(directory: Path, source: Path, *, replace: bool) -> list
         if unit_file.read_directory() == directory:
             start = "service install"
     os.umask(0o077)
-    restore(directory, source, _print_progress, replace=replace)
+    with own_path.restrict_path([directory]):
+        restore(directory, source, _print_progress, replace=replace)
     option = shlex.join(["--dir", str(directory)])
     return [f"{hints.program()} {command} {option}" for command in (start, "doctor")]
 
@@ -165,9 +168,10 @@ def _prepare_process() -> None:
             hint="run it as root, or pass the --dir of a `corral up`",
         )
     from corral.backup.paths import Host
+    from corral.local.own_path import build_path
 
     os.umask(0o077)
-    os.environ["PATH"] = Host().search_path(os.environ.get("PATH", os.defpath))
+    os.environ["PATH"] = Host().search_path(build_path())
 
 
 def _print_progress(line: str) -> None:

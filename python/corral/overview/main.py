@@ -337,17 +337,18 @@ def _find_services(chosen: Sequence[Path]) -> _Services:
     from corral import programs
     from corral.core.errors import UnavailableError
     from corral.local.lookup import explain_stopped
+    from corral.local.own_path import build_path
 
     directories = _choose_directories(chosen)
     for directory in _list_stopped(directories):
         if not (directory / programs.ENV_FILE).exists():
             raise explain_stopped(directory)
         click.echo(f"corral: {explain_stopped(directory)}", err=True)  # some ledgers can be read
-    variables = programs.environment(directories, os.environ)
+    variables = programs.build_variables(directories, build_path(directories))
     if here := programs.find_configured(variables):
         return _Services(here, variables, directories)
     if not chosen:
-        variables = {**os.environ, **programs.of_host()}
+        variables = programs.build_variables((), build_path()) | programs.of_host()
         if here := programs.find_configured(variables):
             return _Services(here, variables, (), of_modules=True)
     raise UnavailableError(
@@ -361,7 +362,10 @@ def _choose_directories(chosen: Sequence[Path]) -> tuple[Path, ...]:
     from corral import programs
     from corral.core.errors import UsageError
     from corral.local.lookup import find_deployment
+    from corral.local.stack.trust import record_trust
 
+    for directory in chosen:
+        record_trust(directory)
     if chosen or programs.find_configured(os.environ):
         return tuple(chosen)
     try:

@@ -150,7 +150,8 @@ def open_shells(release, folder):
     old = Shell(folder, new.env | {"PYTHONPATH": release}, (sys.executable, "-c", RELEASED_UP))
     if Path(release, "corral/local/stack/location.py").exists():  # since 0.3
         return old.deployment("--bridge"), old, new
-    return folder / ".corral/bridge", old, new
+    (folder / ".corral/bridge").mkdir(parents=True)
+    return new.deployment("--dir", ".corral/bridge"), old, new  # it has to be named once
 
 
 @pytest.mark.timeout(600)

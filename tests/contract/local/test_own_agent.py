@@ -79,11 +79,11 @@ def test_say_waits_for_a_deployment_that_is_about_to_start(reachable):
     shell = Shell(reachable)
 
     async def say_first():
-        saying = asyncio.create_task(say._find_deployment(reachable / ".corral/up"))
+        saying = asyncio.create_task(say._find_deployment(reachable / "up"))
         await asyncio.sleep(0)
         assert not saying.done()
-        with lifecycle.locked(reachable / ".corral/up"):
-            assert await saying == reachable / ".corral/up"
+        with lifecycle.locked(reachable / "up"):
+            assert await saying == reachable / "up"
 
     asyncio.run(say_first())
     with shell.up("--", "sleep", "600"):

@@ -326,7 +326,7 @@ def _receipt(known: Mapping[str, Any]) -> Receipt:
 
 
 def _tamq(*arguments: str) -> list[str]:
-    return [sys.executable, "-m", "corral.tamq.main", *arguments]
+    return [sys.executable, "-P", "-m", "corral.tamq.main", *arguments]
 
 
 def _exists(pid: int) -> bool:

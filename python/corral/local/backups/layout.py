@@ -102,7 +102,7 @@ class LocalHost(Host):
         return {place.name: place for place in places}
 
     def variables(self) -> dict[str, str]:
-        return programs.environment([self.layout.directory], os.environ)
+        return programs.build_variables([self.layout.directory], os.environ.get("PATH", os.defpath))
 
     def search_path(self, inherited: str) -> str:
         """Put first the tools of the deployment's own version of PostgreSQL."""

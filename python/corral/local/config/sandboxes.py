@@ -19,10 +19,11 @@ from corral.local import hints, unit_file
 from corral.local.config import paths
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
 from corral.local.servers.redis import write_private
-from corral.local.stack import location
+from corral.local.stack import location, trust
 from corral.local.stack.own_agent import OwnAgent
+from corral.local.stack.topology import IMPORT_ROOT
 
-HOMES_FOLDER: Final = "homes"  # has NAME, the private home, and NAME.json while the sandbox is on
+HOMES_FOLDER: Final = location.HOMES_FOLDER
 
 
 def add_plans(described: Description, directory: Path, config: Path) -> Description:
@@ -34,6 +35,8 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
     hidden = (
         directory,
         location.find_state_folder(),
+        *trust.list_trusted(),
+        unit_file.find_service() or directory,
         unit_file.find_path().parent,
         *map(Path, _list_secret_files(described)),
     )
@@ -52,7 +55,7 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
             writable=tuple(map(Path, agent.sandbox_writable)),
             workplaces=(Path(agent.directory), *_list_projects(agent, "shared")),
             hidden=(*hidden, agent.directory / location.OLD_PARENT),
-            frozen=(config.absolute(), *_protect_sources(name, agent)),
+            frozen=(config.absolute(), *_protect_sources(name, agent), *_protect_code(agent)),
             helpers=tuple((server["command"], *server.get("args", ())) for server in servers),
         )
         confined[name] = replace(agent, sandbox_plan=plan)
@@ -84,6 +87,21 @@ def _protect_sources(name: str, agent: OwnAgent) -> list[Path]:
         print(f"up: warning: {warning}", file=sys.stderr)
         sources.append(Path(agent.directory))
     return sources
+
+
+def _protect_code(agent: OwnAgent) -> list[Path]:
+    """Return the agent's folders from which Corral loads code outside the sandbox."""
+    folders = [sys.prefix, *(entry for entry in sys.path if entry.startswith("/"))]
+    code = [Path(os.path.realpath(folder)) for folder in folders]
+    if (IMPORT_ROOT.parent / "corral").is_file():  # a checkout's script and environments
+        code.append(IMPORT_ROOT.parent.resolve())
+    named = [Path(path) for path in (agent.directory, *agent.sandbox_writable)]
+    writable = [Path(os.path.realpath(path)) for path in named + _list_projects(agent, "shared")]
+    for path in writable:
+        if path in code:
+            warning = f"Corral loads code from {path}, so it is read-only in the sandbox"
+            print(f"up: warning: {warning}", file=sys.stderr)
+    return [folder for folder in code if is_within(folder, writable)]
 
 
 def _list_secret_files(described: Description) -> Iterator[str]:

@@ -38,7 +38,9 @@ def find_python() -> Path:
     prefix = Path(sys.prefix)
     beside = prefix.with_name(prefix.name.removesuffix("-floor") + "-synapse")
     python = Path(named) if named else beside / "bin" / "python"
-    if python.exists():
+    # An installation's environment may be in a project, where an agent can create its neighbour.
+    is_installed = Path(__file__).is_relative_to(prefix)
+    if (named or not is_installed) and python.exists():
         return python
     if named:
         raise UnavailableError(f"no Synapse: {PYTHON_VARIABLE}={python} does not exist")

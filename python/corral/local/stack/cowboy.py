@@ -77,7 +77,7 @@ def _list_sources(options: Options) -> Rendered:
 def plain_launch(agent: str) -> Launch:
     """Return the ordinary command lines of the daemon and runner."""
     verbs = {DAEMON: "run", RUNNER: "runner"}
-    return lambda name, _: [sys.executable, "-m", "corral.cowboy.main", verbs[name], agent]
+    return lambda name, _: [sys.executable, "-P", "-m", "corral.cowboy.main", verbs[name], agent]
 
 
 class AgentStack:

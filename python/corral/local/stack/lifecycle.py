@@ -30,8 +30,11 @@ T = TypeVar("T")
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
     """Create the directory (0700) and hold its lock. Raises UnavailableError if it is taken."""
+    from corral.local.stack import trust  # not in the resident process
+
     try:
         location.create(directory)
+        trust.record_trust(directory)
         fd = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise UnavailableError(

@@ -2,7 +2,7 @@
 
 An agent works in the current directory, where it may run `git add -A` or `git clean`. A new
 deployment therefore goes into the user's state directory, under a name derived from the current
-one. Releases 0.1 and 0.2 used `.corral`, and a deployment that exists there is still used.
+one. Releases 0.1 and 0.2 used `.corral`, which is used only once the user has named it.
 """
 
 import contextlib
@@ -16,6 +16,8 @@ from corral.core.errors import ConfigError
 UP: Final = "up"
 BRIDGE: Final = "bridge"
 ACCOUNT: Final = "account"  # a bridge without a Synapse
+KINDS: Final = (BRIDGE, ACCOUNT, UP)
+HOMES_FOLDER: Final = "homes"  # has NAME, the private home, and NAME.json while the sandbox is on
 OLD_PARENT: Final = Path(".corral")
 ROOT_PARENT: Final = Path("/var/lib/corral-up")  # PostgreSQL's user cannot enter root's home
 ID_CHARS: Final = 10  # the path must stay short enough for Unix sockets
@@ -33,6 +35,10 @@ def candidates(*kinds: str) -> list[Path]:
     """Return every directory that may hold a deployment of the current directory."""
     names = [name for kind in kinds for name in ((kind, ACCOUNT) if kind == BRIDGE else (kind,))]
     return [parent / name for name in names for parent in (_new_parent(), OLD_PARENT)]
+
+
+def is_old_place(directory: Path) -> bool:
+    return directory.parent.name == OLD_PARENT.name and directory.name in KINDS
 
 
 def check_restored(directory: Path) -> None:
@@ -65,15 +71,22 @@ def _new_parent() -> Path:
 
 def create(directory: Path) -> None:
     """Create a deployment's directory, which git then ignores. Raises `OSError`."""
+    create_private(directory)
+    if not _ignore_in_git(directory):
+        _warn(f"add a line with * to {directory / '.gitignore'}, or git may stage secrets")
+    # `.corral` may hold a deployment of another kind, or an agent's links.
+    with contextlib.suppress(OSError):
+        if not OLD_PARENT.is_symlink():
+            with (OLD_PARENT / ".gitignore").open("x", encoding="ascii") as file:
+                file.write(IGNORE_ALL)
+
+
+def create_private(directory: Path) -> None:
     for parent in reversed(directory.parents):
         if not parent.exists():
             parent.mkdir(exist_ok=True)
             parent.chmod(0o711)  # whatever the umask: PostgreSQL may run as another user
     directory.mkdir(exist_ok=True, mode=0o700)
-    if not _ignore_in_git(directory):
-        _warn(f"add a line with * to {directory / '.gitignore'}, or git may stage secrets")
-    with contextlib.suppress(OSError):  # it may hold a deployment of the other kind
-        _ignore_in_git(OLD_PARENT)
 
 
 def _ignore_in_git(directory: Path) -> bool:

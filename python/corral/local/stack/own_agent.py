@@ -19,7 +19,7 @@ from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.environment import for_runs, read_variables
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.local.servers.redis import write_private
-from corral.local.stack import projects
+from corral.local.stack import agent_path, projects
 
 FILE_NAME: Final = "agent.json"
 TURN_TIMEOUT_S: Final = 3_600
@@ -79,7 +79,8 @@ class OwnAgent:
     def select_variables(self) -> dict[str, str]:
         """Return what the agent gets of this process's variables. Its runner reads the files."""
         names = (*INHERITED, *self.env)
-        return for_runs({name: os.environ[name] for name in names if name in os.environ})
+        variables = agent_path.read_user_variables(is_sandboxed=self.sandbox)
+        return for_runs({name: variables[name] for name in names if name in variables})
 
     def list_runner_options(self) -> list[str]:
         return [

@@ -271,7 +271,9 @@ def _read_secret(credential: Path) -> str:
 
 def base_environment() -> dict[str, str]:
     """The environment of every local process: PATH, locale and the import path."""
-    roots = [str(IMPORT_ROOT), str(IMPORT_ROOT.parent)]
+    roots = [str(IMPORT_ROOT)]
+    if str(IMPORT_ROOT.parent) in sys.path:  # children search no folder that we do not
+        roots.append(str(IMPORT_ROOT.parent))
     return {
         "PATH": os.environ.get("PATH", os.defpath),
         "LANG": "C.UTF-8",

@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 import corral
+from corral.core.system.search_path import filter_path
 
 
 def command(program: str) -> list[str]:
@@ -12,9 +13,11 @@ def command(program: str) -> list[str]:
 
     PATH comes first: on NixOS it gives a path that survives an upgrade.
     """
-    beside_us = str(Path(sys.argv[0]).absolute().parent)
-    if resolved := shutil.which(program) or shutil.which(program, path=beside_us):
-        return [str(Path(resolved).absolute())]
+    folders = [filter_path()]
+    if "/" in sys.argv[0]:  # after `python -c`, its folder would be the current directory
+        folders.append(str(Path(sys.argv[0]).absolute().parent))
+    if resolved := shutil.which(program, path=":".join(folders)):
+        return [resolved]
     source = Path(corral.__file__).parents[1]
     return ["env", f"PYTHONPATH={source}", sys.executable, "-P", "-m", f"corral.{program}.main"]
 

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Final, NamedTuple
 
 from corral.core import ids
+from corral.core.system.search_path import filter_path
 from corral.tamq.terminal import process
 from corral.tamq.terminal.base import (
     LOOK_MAX_MS,
@@ -231,8 +232,8 @@ async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> Com
 
 def _environment() -> dict[str, str]:
     """Return a UTF-8 environment without TMUX, which may name another server."""
-    kept = {key: value for key, value in os.environ.items() if key in {"PATH", "HOME", "TERM"}}
-    return {"TERM": "xterm", **kept, "LC_ALL": "C.UTF-8"}
+    kept = {key: value for key, value in os.environ.items() if key in {"HOME", "TERM"}}
+    return {"TERM": "xterm", **kept, "PATH": filter_path(), "LC_ALL": "C.UTF-8"}
 
 
 def _failure_snapshot(answer: CommandResult, address: TmuxAddress) -> Snapshot:

@@ -46,16 +46,16 @@ def work(synapse_python: Path) -> Iterator[Path]:
     """A folder in which `./corral up --bridge` runs. PostgreSQL's user must reach it."""
     folder = Path(tempfile.mkdtemp(prefix="corral-up-"))
     folder.chmod(0o755)
-    (folder / ".corral/bridge").mkdir(parents=True)  # the place of earlier releases is still used
     environment = os.environ | {
         "PYTHONPATH": str(ROOT / "python"),
+        "XDG_STATE_HOME": str(folder / "state"),
         PYTHON_VARIABLE: str(synapse_python),
     }
     out = folder / "out"
     with out.open("wb") as log:
         in_background = ["sh", "-c", 'trap "" INT; exec "$@"', "sh"]  # as `corral up &` in a script
         up = subprocess.Popen(
-            [*in_background, *command("up", "--bridge")],
+            [*in_background, *command("up", "--bridge", "--dir", ".corral/bridge")],
             cwd=folder, env=environment, stdout=log, stderr=log,
         )  # fmt: skip
     try:
@@ -78,7 +78,7 @@ def run_say(work: Path, arguments: str) -> list[str]:
     done = subprocess.run(
         command("say", *shlex.split(arguments)),
         cwd=work,
-        env=os.environ | {"PYTHONPATH": str(ROOT / "python")},
+        env=os.environ | {"PYTHONPATH": str(ROOT / "python"), "XDG_STATE_HOME": f"{work}/state"},
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S,
@@ -108,7 +108,7 @@ def test_one_answer_after_a_kill(work: Path, victim: str) -> None:
     asking = subprocess.Popen(
         command("say", f"slow 4 {victim} survived"),
         cwd=work,
-        env=os.environ | {"PYTHONPATH": str(ROOT / "python")},
+        env=os.environ | {"PYTHONPATH": str(ROOT / "python"), "XDG_STATE_HOME": f"{work}/state"},
         stdout=subprocess.PIPE,
         text=True,
     )
