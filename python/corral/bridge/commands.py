@@ -147,8 +147,8 @@ COMMANDS: Final = (
     SCHEDULE,
     RoomCommand(
         "!model",
-        "`!model`, `!mode`, `!usage`: show or choose these, if the agent has them",
-        pattern=r"!(model|mode|usage)([ \t][^\n]*)?",
+        "`!model`, `!effort`, `!mode`, `!usage`: show or choose these, if the agent has them",
+        pattern=r"!(model|effort|mode|usage)([ \t][^\n]*)?",
         for_agent=True,
     ),
     RoomCommand(

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 CLEAR: Final = "clear"
 PROJECT: Final = "project"
 MODEL: Final = "model"
+EFFORT: Final = "effort"
 MODE: Final = "mode"
 USAGE: Final = "usage"
 COMMAND_MAX_BYTES: Final = 1024
@@ -22,6 +23,7 @@ COMMANDS: Final = {
     CLEAR: Command("/(?:clear|new|reset)", is_prefix=True),
     PROJECT: Command("!projects?", is_prefix=True),
     MODEL: Command("!model", needs_agent=True),
+    EFFORT: Command("!effort", needs_agent=True),
     MODE: Command("!mode", needs_agent=True),
     USAGE: Command("!usage"),
 }

@@ -106,6 +106,8 @@ class Codex(Vendor):
         return {}
 
     def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        if data.get("reason") == "thread_active_writer" or "has an active writer" in text:
+            return Failure.SESSION_IN_USE
         if data.get("codexErrorInfo") != "usageLimitExceeded":
             return None
         return Failure.CREDIT if "Quota exceeded" in text else Failure.LIMIT

@@ -37,6 +37,7 @@ class Failure(Enum):
     LIMIT = auto()
     MODEL = auto()
     SERVER = auto()
+    SESSION_IN_USE = auto()
 
 
 class Vendor:

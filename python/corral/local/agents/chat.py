@@ -522,7 +522,9 @@ def save(path: Path, history: list[Exchange]) -> None:
 # ---- a turn -------------------------------------------------------------------------------------
 
 _CLEAR = re.compile(r"(\s*/(clear|new|reset)(\s+|\Z))+", re.IGNORECASE)
-_COMMAND = re.compile(r"(!model|!mode|!usage|!projects?|/compact)([ \t][^\n]*)?", re.IGNORECASE)
+_COMMAND = re.compile(
+    r"(!model|!effort|!mode|!usage|!projects?|/compact)([ \t][^\n]*)?", re.IGNORECASE
+)
 CUT_NOTE = "(This answer was cut off: the model reached its context or output limit.)"
 FILTER_NOTE = "(The model server's content filter cut off this answer.)"
 PARTLY_READ_NOTE = "(The prompt is too long for the model's context: it read only a part.)"

@@ -12,6 +12,10 @@ from corral.cowboy.vendors.default import Failure
 from corral.cowboy.vendors.registry import VENDORS, find_vendor
 
 LOGIN = "it needs a valid login or API key"
+SESSION_IN_USE = (
+    "This session is open elsewhere, such as in a terminal; its history is kept. "
+    "Close it there, wait a minute, and retry"
+)
 _CREDIT = "its model account is out of credit; ask the operator to add some, then send this again"
 _TOO_LONG = (
     "the conversation is too long for the model; send /compact, or /clear to start a new one"
@@ -25,10 +29,12 @@ _CAUSE_OF_FAILURE = {
     Failure.LIMIT: _LIMIT,
     Failure.MODEL: _MODEL,
     Failure.SERVER: _SERVER,
+    Failure.SESSION_IN_USE: SESSION_IN_USE,
 }
 _LIMIT_NAMES = {"five_hour|session limit": "session usage", "seven_day|weekly": "weekly usage"}
 # The first match wins. A subscription's limit comes with an offer of credits.
 _CAUSES = {
+    r"(session|thread).{0,60}(is|already) (in use|locked|open elsewhere)": SESSION_IN_USE,
     r"hit your.{0,20} limit|usage.limit.reached": _LIMIT,
     r"credit|billing|insufficient.(quota|funds|balance)|payment.required|^402\b": _CREDIT,
     r"(?<!took )(?<!taking )(?<!name )too.long|too.many.tokens"

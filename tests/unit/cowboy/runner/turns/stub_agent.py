@@ -106,6 +106,8 @@ def handle(request):
         case "initialize":
             capabilities = {"sessionCapabilities": {"resume": {}}}
             send(id=request["id"], result={"protocolVersion": 1, "agentCapabilities": capabilities})
+        case "session/resume" if "RESUME_ERROR" in os.environ:
+            send(id=request["id"], error=json.loads(os.environ["RESUME_ERROR"]))
         case "session/new" | "session/resume":
             session.update(params)
             modes = {"currentModeId": "default", "availableModes": [{"id": one} for one in MODES]}

@@ -7,7 +7,12 @@ from typing import Any
 
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
-from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
+from corral.cowboy.runner.acp.errors import (
+    SESSION_IN_USE,
+    AgentError,
+    LoginRequiredError,
+    NotFoundError,
+)
 from corral.cowboy.runner.acp.session.selectors import Selectors
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.protocol import RunOutcome
@@ -80,7 +85,9 @@ class SessionOpener:
                 raise  # the session may be intact, so keep its id
             except NotFoundError:
                 break
-            except AgentError:
+            except AgentError as error:
+                if error.detail == SESSION_IN_USE:
+                    raise
                 continue
             self.selectors.apply(loaded)
             return True

@@ -1,17 +1,17 @@
-"""A session's model and mode, as its agent reports them."""
+"""A session's model, reasoning effort and mode, as its agent reports them."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from corral.cowboy.runner.acp.choices import Choice
-from corral.cowboy.runner.chat_commands import MODE, MODEL
+from corral.cowboy.runner.chat_commands import EFFORT, MODE, MODEL
 from corral.cowboy.shapes import as_list, as_object
 
 
 @dataclass(slots=True)
 class Selector:
-    """The model or the mode. `config_id` is empty if the agent has only the older methods."""
+    """One setting. `config_id` is empty if the agent has only the older methods."""
 
     config_id: str = ""
     current: str = ""
@@ -22,7 +22,8 @@ class Selectors(dict[str, Selector]):
     """The selectors by category, as the agent last reported them."""
 
     def __init__(self) -> None:
-        super().__init__({MODEL: Selector(), MODE: Selector()})
+        # In the order in which they are restored: the model decides which efforts there are.
+        super().__init__({MODEL: Selector(), EFFORT: Selector(), MODE: Selector()})
 
     def apply(self, report: Mapping[str, Any]) -> None:
         """Apply a response or an update. Config options replace the older fields."""
@@ -31,8 +32,11 @@ class Selectors(dict[str, Selector]):
             if state and not self[category].config_id:
                 choices = _list_choices(state.get(f"available{title}s"), key)
                 self[category] = Selector("", str(state.get(f"current{title}Id") or ""), choices)
+        if as_list(report.get("configOptions")):  # it is complete, and a model may have no effort
+            self[EFFORT] = Selector()
         for option in reversed([*map(as_object, as_list(report.get("configOptions")))]):
             category = str(option.get("category") or option.get("id"))
+            category = EFFORT if category in ("thought_level", "reasoning_effort") else category
             if category in self and option.get("type", "select") == "select":
                 choices = _list_choices(option.get("options"), "value")
                 current = str(option.get("currentValue") or "")

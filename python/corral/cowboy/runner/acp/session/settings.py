@@ -1,4 +1,4 @@
-"""Choose a session's model and mode, and keep the choices and its usage across restarts."""
+"""Choose a session's model, effort and mode, and keep the choices and its usage on disk."""
 
 import contextlib
 from collections.abc import Awaitable, Callable
@@ -11,7 +11,7 @@ from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.session.mode_locks import ModeLocks, is_as_strict
 from corral.cowboy.runner.acp.session.selectors import Selectors
 from corral.cowboy.runner.acp.session.usage import change_payer, take_unreported
-from corral.cowboy.runner.chat_commands import MODE, MODEL, USAGE
+from corral.cowboy.runner.chat_commands import MODE, USAGE
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest
@@ -58,7 +58,7 @@ class SessionSettings:
         self._base_mode = self._plan.mode or initial
         if self._plan.mode is not None:
             await self._select(MODE, self._plan.mode)
-        for category in (MODEL, MODE):
+        for category in self.selectors:
             value = self._choices.get(category)
             if value is None or value == self.selectors[category].current:
                 continue
@@ -117,7 +117,7 @@ class SessionSettings:
         return True
 
     async def run_command(self, category: str, argument: str) -> str:
-        """Run `!model` or `!mode`, and return its reply."""
+        """Run `!model`, `!effort` or `!mode`, and return its reply."""
         selector = self.selectors[category]
         if not selector.choices:
             return f"This agent offers no choice of {category}."
@@ -158,7 +158,7 @@ class SessionSettings:
             self._channel.write_record(USAGE, self.usage, flush=False)
         for category, selector in self.selectors.items():
             chosen = self._choices.get(category, selector.current)
-            if chosen == selector.current:
+            if selector.current in (chosen, ""):
                 continue
             if category == MODE and self.find_objection(selector.current):
                 continue  # the next turn returns to the locked mode

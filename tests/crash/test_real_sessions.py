@@ -1,0 +1,50 @@
+"""The real adapters' sessions: a chosen effort, and a second program that has one open."""
+
+import shutil
+
+import pytest
+
+from tests.contract.agents import Chat, house_with, replace_runner
+from tests.crash.test_real_agents import runner_for, share_channels
+from tests.harness.agents.lab import AgentLab
+
+
+@pytest.fixture
+def lab():
+    with AgentLab() as started:
+        yield started
+
+
+@pytest.mark.parametrize("agent", ["claude", "claude-oldest", "codex"])
+async def test_a_chosen_effort_outlasts_a_restart(lab, agent):
+    runner = runner_for(lab, agent)
+    async with house_with(runner) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = Chat(house)
+        assert b"is **xhigh**" not in (await chat.say("!effort")).content.lower()
+        assert b"The effort is now" in (await chat.say("!effort xhigh")).content
+        await chat.say("hello")
+        await replace_runner(house, runner)
+        assert b"is **xhigh**" in (await chat.say("!effort")).content.lower()
+
+
+async def test_a_codex_session_that_another_process_holds_is_kept(lab):
+    runner = runner_for(lab, "codex")
+    async with house_with(runner) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = Chat(house)
+        await chat.say("hello", channel="desk")
+        (held,) = lab.root.glob("channels/*.session")
+        await chat.say("hello", channel="phone")
+        (ours,) = set(lab.root.glob("channels/*.session")) - {held}
+        await chat.say("/clear", channel="phone")
+        shutil.copy(held, ours)
+        refused = await chat.say("go on", channel="phone")
+        assert b"This session is open elsewhere" in refused.content
+        assert not lab.prompts("go on")
+        await chat.say("/clear", channel="desk")
+        reply = await chat.say("go on", channel="phone")
+        assert reply.outcome == "completed"
+        assert b"could not restore" not in reply.content
