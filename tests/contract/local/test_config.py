@@ -13,6 +13,7 @@ from corral.local import bridge_up, up, up_options
 from corral.local.backups.create import _resolve_paths
 from corral.local.config import agents, toml_text
 from corral.local.stack.bridge import BridgeStack
+from tests.contract.agents import scripted
 from tests.contract.compat.test_stores import release  # noqa: F401
 from tests.contract.local.kit import Shell
 from tests.harness.bridge.homeserver import ready_to_start
@@ -358,3 +359,18 @@ def test_a_deployment_of_0_3_gets_its_file_and_a_second_agent(release, reachable
         assert new.say("--agent", "where", "?") == str(file.parent / "work/where")
         assert new.say("drawer") == "reward"
         assert new.run("doctor").stdout.endswith(" 0 failed\n")
+
+
+def test_the_doctor_warns_of_an_expanded_preset_and_a_read_only_project(reachable):
+    table = agents.read_preset("gemini") | scripted(reachable) | {"default_project": "kernel"}
+    table["projects"] = {"kernel": {"path": "/proc/sys", "checkout": "shared"}}  # even for root
+    text = toml_text.format_tables({"agents": {"scout": table}}, ["agents"])
+    (reachable / "corral.toml").write_text(text)
+    shell = Shell(reachable)
+    with shell.up("--config", "corral.toml"):
+        assert "/proc/sys cannot be written" in shell.printed
+        assert shell.say("sh pwd") == "/proc/sys"
+        found = shell.run("doctor").stdout
+        assert re.search("warn .* /proc/sys cannot be written", found)
+        assert 'write preset = "gemini"' in found
+        shell.run("status")

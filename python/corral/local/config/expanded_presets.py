@@ -44,7 +44,7 @@ def is_complete(table: Tables, name: str) -> bool:
 def fold_preset(table: Tables, name: str) -> Tables:
     """Return the table with the preset's name in place of the values that equal the preset's."""
     preset = read_preset(name)
-    folded = {"preset": name} | _subtract(table, preset)
+    folded: Tables = {"preset": name} | _subtract(table, preset)
     folded["environment"] = _subtract(table["environment"], preset["environment"])
     if not folded["environment"]:
         del folded["environment"]

@@ -250,7 +250,7 @@ def _patch_matrix_tables(
     remembered = file.recall() if file.generated else None
     accounts.apply_flags(tables, given, agent, remembered, amends=amends)
     if given.a2a and not old and not accounts.list_accounts(tables):  # an account has its own name
-        table.setdefault("display_name", A2A_NAME.capitalize())
+        tables["agents"][A2A_NAME].setdefault("display_name", A2A_NAME.capitalize())
 
 
 def _combine(

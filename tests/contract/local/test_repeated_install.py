@@ -1,0 +1,50 @@
+"""The README's service command, with a stub for `systemctl` and the scripted agent as Claude."""
+
+import asyncio
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+from corral.local import unit_file
+from tests.contract.agents import scripted
+from tests.contract.local.kit import Shell
+from tests.contract.local.test_account import accept_chat, alice, ask, bot, server  # noqa: F401
+from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
+
+README = Path(__file__).parents[3] / "README.md"
+
+
+@pytest.mark.timeout(600)
+async def test_the_command_keeps_an_edit_and_the_agent_answers(reachable, server, bot, alice):  # noqa: F811
+    home, work = reachable / "home", reachable / "home/agent"
+    (work / "bin").mkdir(parents=True)
+    for name, script in {
+        "systemctl": "printf '%s=off\\n' ActiveState SubState UnitFileState",
+        "claude-agent-acp": f"exec {shlex.join(scripted(work)['command'])}",
+    }.items():
+        (work / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
+        (work / "bin" / name).chmod(0o755)
+    (home / "password").write_text(BOT_PASSWORD)
+    shell = Shell(work)
+    shell.env |= dict.fromkeys(("HOME", "XDG_CONFIG_HOME"), str(home))
+    shell.env |= {"XDG_STATE_HOME": str(reachable / "s"), "ANTHROPIC_API_KEY": "dummy"}
+    shell.env["PATH"] = f"{work}/bin:{shell.env['PATH']}"
+    (line,) = re.findall(r"(?m)^corral (service install .*)", README.read_text())
+    words = shlex.split(
+        line.replace("@me:example.org", ALICE).replace("example.org", "corral.test")
+    )
+
+    login = ("--password-file", "~/password", "--homeserver", server.url)
+    shell.run(*words, *login, status=1)  # the stub starts nothing
+    (file,) = shell.glob("corral.toml")
+    edited = file.read_text() + 'permissions = "deny"  # mine\n'
+    file.write_text(edited)
+    del shell.env["ANTHROPIC_API_KEY"]
+    shell.run(*words, status=1)
+    assert file.read_text() == edited
+
+    shell.env |= await asyncio.to_thread(unit_file.read_variables, file.parent)
+    with shell.up("--dir", str(file.parent)):
+        await ask(alice, await accept_chat(alice), "run purge", "denied purge")
