@@ -34,17 +34,18 @@ async def test_a_codex_session_that_another_process_holds_is_kept(lab):
     async with house_with(runner) as house:
         share_channels(house.deployment, lab)
         await house.start()
-        chat = Chat(house)
-        await chat.say("hello", channel="desk")
+        desk = Chat(house)
+        phone = Chat(house)
+        await desk.say("hello")
         (held,) = lab.root.glob("channels/*.session")
-        await chat.say("hello", channel="phone")
+        await phone.say("hello")
         (ours,) = set(lab.root.glob("channels/*.session")) - {held}
-        await chat.say("/clear", channel="phone")
+        await phone.say("/clear")
         shutil.copy(held, ours)
-        refused = await chat.say("go on", channel="phone")
+        refused = await phone.say("go on")
         assert b"This session is open elsewhere" in refused.content
         assert not lab.prompts("go on")
-        await chat.say("/clear", channel="desk")
-        reply = await chat.say("go on", channel="phone")
+        await desk.say("/clear")
+        reply = await phone.say("go on")
         assert reply.outcome == "completed"
         assert b"could not restore" not in reply.content

@@ -61,6 +61,7 @@ class Response:
     arguments: dict | str = field(default_factory=dict)
     namespace: str | None = None
     id: str = field(default_factory=lambda: uuid.uuid4().hex)
+    model: str = ""
 
 
 def transcript(body):
@@ -170,7 +171,7 @@ def anthropic_message(response, content):
         "id": f"msg_{response.id}",
         "type": "message",
         "role": "assistant",
-        "model": "scripted",
+        "model": response.model,
         "content": content,
         "usage": USAGE,
     }
@@ -321,6 +322,7 @@ class Handler(BaseHTTPRequestHandler):
             self.respond(call or Response(reply_chunks(text, body, directory)), body)
 
     def respond(self, response, body):
+        response.model = body.get("model")  # Claude resumes a session on the model that answered
         events = next(stream for path, stream in STREAMS.items() if path in self.path)
         if events is anthropic_events and not body.get("stream"):
             content = [{"type": "text", "text": "".join(response.chunks)}]

@@ -25,6 +25,14 @@ async def test_a_session_that_is_open_elsewhere_is_kept(runner, error):
     assert await runner.say("show sessionId") == session
 
 
+@pytest.mark.parametrize(("first", "is_lost"), [("!mode", False), ("hello", True)])
+async def test_only_a_session_with_a_prompt_is_reported_as_lost(runner, first, is_lost):
+    await runner.start()
+    await runner.say(first)
+    await runner.start(environment={"RESUME_ERROR": '{"code": -32002, "message": "Not found"}'})
+    assert ("could not restore" in await runner.say("hello")) == is_lost
+
+
 def test_only_the_current_models_efforts_are_offered():
     model = {"id": "model", "options": [{"value": "small"}]}
     effort = {"id": "depth", "category": "thought_level", "options": [{"value": "high"}]}

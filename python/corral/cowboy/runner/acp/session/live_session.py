@@ -51,10 +51,13 @@ class Session:
             params={"cwd": str(self._workplace.directory), "mcpServers": servers},
             count_replayed=lambda: self.replayed,
         )
+        is_new = channel.session_id() is None
         self.id, lost = await opener.open(self._connection.hello, self._plan.environment)
-        if lost:
+        if lost and not self.settings.is_unused:  # agents cannot load a session without a prompt
             _log.warning("session_not_restored", session=channel.directory.name)
             transcript.note("The agent could not restore the earlier conversation.")
+        if is_new or lost:
+            self.settings.record_use(is_used=False)
         for sentence in await self.settings.restore():
             transcript.note(sentence)
 

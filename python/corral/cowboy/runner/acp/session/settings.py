@@ -42,6 +42,18 @@ class SessionSettings:
         """Charge this request's sender for what the agent reports from now on."""
         change_payer(self.usage, _name_sender(request))
         self.usage["prompted"] = True
+        if self.is_unused:
+            self.record_use(is_used=True)
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether the stored session is known to have had no prompt."""
+        return bool(self.usage.get("unused"))
+
+    def record_use(self, *, is_used: bool) -> None:
+        self.usage["unused"] = not is_used
+        with contextlib.suppress(OSError):
+            self._channel.write_record(USAGE, self.usage, flush=False)
 
     def is_payer(self, request: PrepareRequest) -> bool:
         return self.usage.get("payer") == _name_sender(request)
