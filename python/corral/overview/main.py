@@ -429,7 +429,7 @@ def _check_presets(directories: Sequence[Path]) -> list[Any]:
     from corral.overview.lines import Line
 
     return [
-        Line("corral", found.check, "warn", found.text, found.hint, found.code)
+        Line("corral", found.check, "warn", found.text, found.hint, "preset_expanded")
         for directory in directories
         for found in check_presets(directory)
     ]
