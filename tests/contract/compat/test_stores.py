@@ -97,6 +97,9 @@ async def until_jobs(base, total, finished):
 
     try:
         await wait.until_async(reached, WAIT_S, f"{finished} of {total} jobs to finish")
+    except wait.WaitTimeoutError as error:
+        error.add_note(str(await ledger.fetch("SELECT state, reason FROM bridge_delegations")))
+        raise
     finally:
         await ledger.close()
 
@@ -130,8 +133,8 @@ def is_agent(pid):
         return False
 
 
-async def final_replies(shell, base):
-    await until_jobs(base, 3, 3)
+async def final_replies(shell, base, total=3):
+    await until_jobs(base, total, total)
     async with shell.room() as room:
         return await visible_replies(*room)
 
@@ -220,15 +223,20 @@ def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
         question = asyncio.run(leave_approval(old, base))
         process.kill()
     wait.until(lambda: not left_behind(str(base)), WAIT_S, "the release's processes to exit")
+    # Since 0.5 a question has a file, so the next runner closes it. A late yes is then a job.
+    is_recorded = any(Path(release).glob("corral/cowboy/runner/**/unanswered.py"))
     with new.up("--bridge"):
+        if is_recorded:
+            asyncio.run(until_jobs(base, 3, 3))
         asyncio.run(approve(new, question))
-        replies = asyncio.run(final_replies(new, base))
+        replies = asyncio.run(final_replies(new, base, 4 if is_recorded else 3))
         assert new.say("--agent", "scout", "history").startswith("remember this | run deploy")
     assert replies["@scout remember this"] == ["echo: remember this"]
     assert replies["@scout queued"] == ["echo: queued"]
     # The agent that asked died with the release, so the approval runs nothing.
     assert not (reachable / "ran").exists()
-    assert any(NOTICES[Outcome.APPROVAL_EXPIRED] in text for text in chain(*replies.values()))
+    notice = "It was not approved." if is_recorded else NOTICES[Outcome.APPROVAL_EXPIRED]
+    assert any(notice in text for text in chain(*replies.values()))
 
 
 @pytest.mark.timeout(600)
