@@ -61,7 +61,7 @@ def newest_agent(state):
     return int(lines(state / "pids")[-1])
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_only_the_askers_plain_yes_to_the_shown_request_approves(chat, state):
     first = await chat.say("run build deploy")
     assert b"```\nRun build\nbuild\n```" in first.content

@@ -53,7 +53,7 @@ def start(state):
     return start_command
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_a_report_is_a_message_of_its_own(chat, start):
     gate, _ = await start(chat, "marked the build failed", thread="t-1")
     gate.touch()

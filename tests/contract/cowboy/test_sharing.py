@@ -48,7 +48,7 @@ def cost_of(reply):
     return int(reply.fields.get(b"corral_cost_micros", 0))
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_only_files_that_the_conversation_has_read_or_made_are_sent(chat):
     reply = await chat.say("I may not read [it](denied)")
     assert files_of(reply) == {}

@@ -253,7 +253,7 @@ class _Stops(Gateway):
         raise _Stopped
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_same_answer_counts_once(house: House, tmp_path: Path) -> None:
     """Read, committed, and not acknowledged: read again, it changes nothing."""
     await house.start()

@@ -30,7 +30,7 @@ async def refusal(session, tool, **arguments):
     return result.content[0].text
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_a_message_is_sent_once_listed_and_acknowledged(service, process):
     await service.register()
     async with connected(process, service.path) as session:

@@ -204,10 +204,12 @@ def test_line_is_copied_to_syslog(
     assert stderr.lines()[2]["event"] == "once"
 
 
+@pytest.mark.suite("ci")
 def test_rich_is_not_imported_with_the_logs_and_works_afterwards() -> None:
     assert child.run("imports_child").only() == {"with logs": False, "afterwards": True}
 
 
+@pytest.mark.suite("ci")
 def test_unconfigured_process_logs_only_problems() -> None:
     """In a process of its own: another test may have configured this one."""
     code = (

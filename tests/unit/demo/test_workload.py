@@ -50,6 +50,7 @@ def test_entries_are_read_from_every_response_shape(
     assert entries_of(answer) == found
 
 
+@pytest.mark.suite("ci")
 @given(st.integers(0, 2**32))
 def test_plans_repeat_and_add_up(seed: int) -> None:
     planned = Planner(random.Random(seed), MIX).plan()
@@ -67,6 +68,7 @@ def test_plans_repeat_and_add_up(seed: int) -> None:
             assert by_key[item.target].source == item.source
 
 
+@pytest.mark.suite("ci")
 @given(st.integers(0, 2**32))
 def test_only_duplicates_share_a_digest(seed: int) -> None:
     planned = Planner(random.Random(seed), MIX).plan()

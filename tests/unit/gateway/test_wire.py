@@ -41,6 +41,7 @@ def read(method, params, version):
 # ---- anything -------------------------------------------------------------------------------
 
 
+@pytest.mark.suite("ci")
 @given(METHODS, st.dictionaries(KEYS, SHAPED), st.sampled_from([None, "1.0", "0.3", "x", ""]))
 def test_anything_is_a_call_or_an_error(method, params, version):
     try:

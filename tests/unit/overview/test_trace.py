@@ -7,6 +7,7 @@ import json
 import os
 import stat
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import pytest
@@ -51,15 +52,26 @@ THE_WAKE: dict[str, Any] = {
     "attempts_total": 2, "admitted_at": "2026-01-01T00:00:04.000+00:00", "waiting_reason": None,
 }  # fmt: skip
 
-PROGRAM = """#!{python} -IS
-import json, sys
-known = json.load(open({table!r}))
-words = [word for word in sys.argv[1:] if word != "--json"]
-answer = known.get(" ".join(words))
-if answer is None:
-    answer = {{"ok": False, "error": {{"code": known["unknown"], "message": "no such id"}}}}
-print(json.dumps(answer))
+PROGRAM = """#!/bin/sh
+words=
+for word; do test "$word" = --json || words="$words $word"; done
+case "$words" in
+{cases}
+*) response={unknown} ;;
+esac
+printf '%s\\n' "$response"
 """
+
+
+def render_program(known: dict[str, Any]) -> str:
+    """Return a shell script, because each trace starts dozens of programs."""
+    cases = [
+        f"{quote(' ' + words)}) response={quote(json.dumps(response))} ;;"
+        for words, response in known.items()
+        if response is not None
+    ]
+    unknown = {"ok": False, "error": {"code": known["unknown"], "message": "no such id"}}
+    return PROGRAM.format(cases="\n".join(cases), unknown=quote(json.dumps(unknown)))
 
 
 class Host:
@@ -94,16 +106,11 @@ class Host:
         }  # fmt: skip
 
     async def trace(self, any_id: str) -> Chain:
-        import sys
-
         bin_ = self.folder / "bin"
         bin_.mkdir(exist_ok=True)
         for name, table in self.tables().items():
-            file = self.folder / f"{name}.json"
-            known = json.dumps(table | self.more.get(name, {}))
-            file.write_text(known, encoding="utf-8")
             program = bin_ / name
-            text = PROGRAM.format(python=sys.executable, table=str(file))
+            text = render_program(table | self.more.get(name, {}))
             program.write_text("#!/bin/false\n" if name in self.away else text, encoding="utf-8")
             program.chmod(stat.S_IRWXU)
         config = self.folder / "etc" / "scout"

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from corral.tamq.protocol.requests import LOCAL_SENDER
 from tests.lint.repository import ROOT
 from tests.unit import contract_page
@@ -10,6 +12,7 @@ PAGE = ROOT / "docs" / "reference" / "tamq-contract.md"
 ROWS = contract_page.rows_of(PAGE)
 
 
+@pytest.mark.suite("ci")
 def test_every_named_test_exists() -> None:
     names = list(contract_page.named_in(ROWS))
     assert names

@@ -7,7 +7,7 @@ from tests.harness.a2a.peers import scripted_agent
 from tests.harness.fault_proxy import FaultProxy, Place
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="session")
 def peer():
     """Speaks both versions; its card says 1.0."""
     with scripted_agent() as running:

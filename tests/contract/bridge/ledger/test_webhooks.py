@@ -179,7 +179,7 @@ async def test_only_stored_deliveries_use_up_the_rate(one_target):
         assert await sender.send(b'{"type": "a", "n": 3}') == (503, "rate_limited")
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_a_database_failure_is_never_acknowledged(one_target, monkeypatch):
     async def fail(*_):
         raise LedgerError("down")

@@ -89,7 +89,7 @@ def test_other_processes_are_never_killed(world: World) -> None:
         assert bystander.poll() is None
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 def test_a_kill_before_go_executes_nothing(world: World) -> None:
     ran = world.directory / "ran"
     world.program(*shell(f"touch {ran}"))

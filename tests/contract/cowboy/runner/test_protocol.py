@@ -54,7 +54,7 @@ def test_a_run_from_hello_to_forget(world: World) -> None:
     assert world.records == []
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 def test_prepare_and_go_are_idempotent(world: World) -> None:
     ran = world.directory / "ran"
     world.program(*shell(f"echo $$ >> {ran}; cat"))
@@ -77,7 +77,7 @@ def test_requests_for_an_unknown_run_return_its_state(world: World) -> None:
     assert [daemon.expect(RunState) for _ in range(3)] == [expected] * 3
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 def test_attempts_of_one_turn_never_overlap(world: World) -> None:
     world.program(*shell("read line; echo $line"))
     daemon = world.up()

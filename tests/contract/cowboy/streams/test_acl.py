@@ -55,8 +55,13 @@ class Deployment:
 
     def dry_run(self, identity: str, *words: str) -> str:
         """ "OK", or the server's sentence about what the identity lacks."""
-        answer = command(self.admin, "ACL", "DRYRUN", identity, *words)
-        return answer.decode() if isinstance(answer, bytes) else str(answer)
+        return self.dry_run_all(identity, [words])[0]
+
+    def dry_run_all(self, identity, commands):
+        pipeline = self.admin.pipeline(transaction=False)
+        for words in commands:
+            command(pipeline, "ACL", "DRYRUN", identity, *words)
+        return [one.decode() if isinstance(one, bytes) else str(one) for one in pipeline.execute()]
 
     def denials(self) -> list[dict[str, Any]]:
         """`ACL LOG`, newest first."""
@@ -182,13 +187,13 @@ def commands_of(deployment: Deployment) -> dict[str, int]:
 
 def granted(deployment: Deployment, identity: str, commands: dict[str, int]) -> set[str]:
     """The commands that the server does not deny as such, whatever it says of the keys."""
-    found = set()
+    calls = []
     for name, arity in commands.items():
         words = name.split("|")
         words += ["1"] * (abs(arity) - len(words))
-        if "no permissions to run" not in deployment.dry_run(identity, *words):
-            found.add(name)
-    return found
+        calls.append(words)
+    answers = zip(commands, deployment.dry_run_all(identity, calls), strict=True)
+    return {name for name, answer in answers if "no permissions to run" not in answer}
 
 
 @pytest.mark.suite("quick")
@@ -230,8 +235,8 @@ def test_each_verb_reaches_its_keys_and_no_other(deployment: Deployment, identit
     }
     wrong, allowed = [], 0
     for key in policy.KEYS:
-        for verb, use in policy.USES.items():
-            answer = deployment.dry_run(identity, *(use.format(key).split(" ")))
+        calls = [use.format(key).split(" ") for use in policy.USES.values()]
+        for verb, answer in zip(policy.USES, deployment.dry_run_all(identity, calls), strict=True):
             if (answer == "OK") is not policy.may(identity, verb, key):
                 wrong.append((verb, key, answer))
             allowed += answer == "OK"

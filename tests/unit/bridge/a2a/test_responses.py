@@ -49,6 +49,7 @@ def assert_storable(parsed):
 # ---- anything at all ------------------------------------------------------------------------
 
 
+@pytest.mark.suite("ci")
 @given(OBJECTS)
 @example({"contextId": [], "parts": []})
 def test_sent_is_a_task_a_reply_or_a_bad_answer(result):
@@ -76,6 +77,7 @@ def test_parts_of_any_shape_never_cost_the_task(parts, artifacts):
     assert_storable(parsed)
 
 
+@pytest.mark.suite("ci")
 @given(OBJECTS, st.text())
 def test_list_is_a_list_or_a_bad_answer(result, ident):
     try:

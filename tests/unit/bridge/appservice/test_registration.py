@@ -81,10 +81,12 @@ with contextlib.suppress(SystemExit):
 """
 
 
+@pytest.mark.suite("ci")
 def test_the_program_alone_loads_nothing_slow() -> None:
     assert not modules_after(CLI) & {"pydantic", "structlog", "asyncio", "aiohttp", "asyncpg"}
 
 
+@pytest.mark.suite("ci")
 def test_the_registration_command_does_not_import_the_service() -> None:
     environ = {
         "BRIDGE_HOMESERVER_URL": "http://127.0.0.1:8008",

@@ -113,6 +113,7 @@ def test_expressions_names_and_paths_keep_their_characters(text):
     assert html.unescape(to_html(f"`a` {text}")) == f"<p><code>a</code> {text}</p>"
 
 
+@pytest.mark.suite("ci")
 def test_a_long_table_is_a_table_in_every_part():
     rows = [f"| {number} | {'x' * 50} |" for number in range(900)]
     text = "\n".join(["Rows:", "", "| n | text |", "|--|--|", *rows])

@@ -203,6 +203,7 @@ async def test_integrity_is_silent_about_a_good_file(ledger: SqliteWriter) -> No
     assert await ledger.integrity() == []
 
 
+@pytest.mark.suite("ci")
 async def test_integrity_names_damage_and_orphans(path: Path) -> None:
     async with writer(path) as ledger:
         for number in range(400):

@@ -264,6 +264,7 @@ def test_invalid_application_id_is_refused(path: Path, application_id: int) -> N
         writer(path, application_id=application_id)
 
 
+@pytest.mark.suite("ci")
 async def test_the_log_does_not_grow_from_kill_to_kill(path: Path) -> None:
     for number in range(3):
         left = child.run("sqlite.open_child", "killed_after_writing", path, number)

@@ -39,6 +39,7 @@ def test_both_take_the_good(edit: samples.Edit) -> None:
     assert VALIDATOR.is_valid(file)
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: bad.id)
 def test_both_refuse_the_bad_where_a_schema_can_say_it(bad: Bad) -> None:
     file = samples.edited(bad.edit)

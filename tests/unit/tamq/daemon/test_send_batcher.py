@@ -160,6 +160,7 @@ def _compared(row: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in row.items() if name not in NOT_COMPARED}
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("count", [1, 3, 64, 85, BATCH_MAX, BATCH_MAX + 1])
 async def test_concurrent_sends_share_commits(gate: Gate, count: int) -> None:
     before = gate.queue.writer.commits

@@ -38,6 +38,7 @@ def test_a_program_that_reads_keys_leaves_nothing_to_hold() -> None:
     assert line.text == ""
 
 
+@pytest.mark.suite("ci")
 @given(KEYS)
 @settings(max_examples=200, deadline=None)
 def test_the_held_line_matches_the_kernel_buffer(keys: list[str]) -> None:

@@ -71,6 +71,7 @@ async def test_work_that_the_agent_saves_at_its_exit_is_kept(runner, clone):
     await check_kept(runner, clone)
 
 
+@pytest.mark.suite("ci")
 async def test_a_clone_whose_work_is_pushed_makes_room(runner, clone, source):
     assert {path.stat().st_nlink for path in clone.glob(".git/objects/??/*")} == {1}
     branch = await runner.say("sh git branch --show-current")
