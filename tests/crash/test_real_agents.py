@@ -90,6 +90,9 @@ def runner_for(lab, agent, **variables):
     home.mkdir(exist_ok=True)
     preset = PRESETS[find_preset(agent)].runner
     program = labs.find_acp_command(agent) if agent in OLDER_AGENTS else preset.command
+    if agent == "codex-nixpkgs":  # Zed's adapter ignores CODEX_CONFIG
+        settings = (f"--config=model_providers.proxy.{k}={v}" for k, v in CODEX_PROVIDER.items())
+        program = (*program, "--config=model_provider=proxy", *settings)
     variables |= {**preset.environment, **MODEL_SETTINGS[find_preset(agent)], "HOME": str(home)}
     command = lab.command("env", *map("=".join, variables.items()), *program)
     return preset.model_dump() | {"command": command, "environment": variables}

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.contract.agents import Chat, house_with
-from tests.crash.test_real_agents import call, runner_for, share_channels
-from tests.harness.agents.lab import AgentLab
+from tests.crash.test_real_agents import CLAUDES, call, runner_for, share_channels
+from tests.harness.agents.lab import AgentLab, find_preset
 
 COMMAND = "mkdir -p sub && echo ran >> count"
 
@@ -15,9 +15,9 @@ def lab():
         yield started
 
 
-@pytest.mark.parametrize("agent", ["claude", "codex"])
+@pytest.mark.parametrize("agent", [*CLAUDES, "claude-nixpkgs", "codex", "codex-nixpkgs"])
 async def test_a_repeated_command_is_asked_again_only_in_another_directory(lab, agent):
-    if agent == "claude":
+    if find_preset(agent) == "claude":
         here = call("Bash", command=COMMAND)
         elsewhere = [call("Bash", command="cd sub"), here]
     else:

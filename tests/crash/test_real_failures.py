@@ -7,16 +7,19 @@ import pytest
 
 from corral.core.wire.usage_limits import find_reset
 from tests.contract.agents import Chat, house_with
-from tests.crash.test_real_agents import PRESETS, share_channels
-from tests.harness.agents.lab import ACP_COMMANDS, SUBSCRIPTION, AgentLab, write
+from tests.crash.test_real_agents import CLAUDES, PRESETS, share_channels
+from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, find_preset, write
 
 ZONE = "Asia/Kolkata"
 
 
 @contextlib.asynccontextmanager
 async def open_chat(lab, agent):
-    command = lab.command("env", *SUBSCRIPTION, f"TZ={ZONE}", *ACP_COMMANDS[agent])
-    runner = PRESETS[agent].runner.model_dump() | {"command": command, "environment": {"TZ": ZONE}}
+    command = lab.command("env", *SUBSCRIPTION, f"TZ={ZONE}", *find_acp_command(agent))
+    runner = PRESETS[find_preset(agent)].runner.model_dump() | {
+        "command": command,
+        "environment": {"TZ": ZONE},
+    }
     async with house_with(runner) as house:
         share_channels(house.deployment, lab)
         await house.start()
@@ -32,7 +35,7 @@ def lab():
         yield started
 
 
-@pytest.mark.parametrize("agent", ["claude", "codex"])
+@pytest.mark.parametrize("agent", [*CLAUDES, "codex"])
 async def test_a_usage_limit_is_reported_with_its_reset_time(lab, agent):
     async with open_chat(lab, agent) as chat:
         for hours in (120, 2):  # in a new process, and then in one that has answered

@@ -243,7 +243,7 @@ async def test_another_member_cannot_approve_a_way_out_of_plan_mode(start):
     assert b"1. Ship\n\n(Only ann, who set this mode" in reply.content
     assert b"Only ann" in (await chat.say("!mode default", sender="bob")).content
     await chat.answer(await chat.say(plan), "yes")
-    assert b"The mode is **Default" in (await chat.say("!mode", sender="bob")).content
+    assert b"The mode is **Manual" in (await chat.say("!mode", sender="bob")).content
 
 
 @pytest.mark.parametrize("agent", CLAUDES)

@@ -8,7 +8,11 @@ from corral.cowboy.config import AcpRunner
 
 
 class Preset(BaseModel):
-    """An agent's npm package, its tested version, its API variables and its runner."""
+    """An agent's npm package, its tested version, its API variables and its runner.
+
+    `node_min` is the major version of Node.js that the package needs. `lacks_up_to` maps a version
+    to what it and all earlier ones lack.
+    """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -18,6 +22,13 @@ class Preset(BaseModel):
     key_variable: str | None
     base_url_variable: str | None
     runner: AcpRunner
+    node_min: int | None = None
+    lacks_up_to: dict[str, str] = {}
+
+    def describe_installation(self) -> str:
+        """Return the command that installs the tested version, and the Node.js that it needs."""
+        command = f"npm install -g --prefix ~/.local {self.npm}@{self.version}"
+        return f"{command}  # needs Node.js {self.node_min} or newer" if self.node_min else command
 
 
 def load() -> dict[str, Preset]:
