@@ -270,7 +270,9 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     await chat.say(None, kind="cancel", cancels=entry)
     cancelled, following = await chat.reply(entry), await chat.say("next", sender="bob")
     assert cancelled.outcome == "cancelled"
-    costs += [first, cost_of(cancelled), cost_of(following)]
+    # The newer adapter also charges for the interrupted stream, but not for earlier turns.
+    assert unit <= cost_of(cancelled) < first + sum(costs)
+    costs += [first, cost_of(following)]
     if agent == "claude-oldest":
         assert cost_of(following) == unit
     # The newer adapter asks for titles in the background, so any later turn may pay for them.
