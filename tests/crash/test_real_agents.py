@@ -167,6 +167,17 @@ async def test_a_room_conversation_survives_sigkill_and_obeys_approvals(lab, cha
         assert lines(calls) == ["yes"]
 
 
+@pytest.mark.parametrize("agent", CLAUDES)
+async def test_the_room_is_told_that_a_model_needs_a_newer_adapter(lab, chain, agent):
+    await switch_runner(chain, runner_for(lab, agent))
+    room = await chain.person.create_room(agent, [ghost_of(AGENT)])
+    await chain.bridge.joined(chain.person, room, ghost_of(AGENT))
+    error = "Claude Code 2.1.185 does not support this model; version 2.1.280 or newer is required."
+    _, notice = await ask(chain.person, room, "HTTP400 ERROR{{" + error + "}}")
+    assert "ask the operator to update the adapter" in notice
+    assert "send this again" not in notice
+
+
 @pytest.mark.parametrize("agent", EVERY)
 async def test_attachments_progress_and_cancel(lab, agent):
     async with house_with(runner_for(lab, agent), progress=True) as house:

@@ -24,7 +24,7 @@ from corral.cowboy.runner.acp.workspaces.rights import find_restrictions
 from corral.cowboy.runner.active_runs import RunTable
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.plan import Plan
-from corral.cowboy.runner.prerequisites import find_missing
+from corral.cowboy.runner.prerequisites import find_missing, find_outdated
 from corral.cowboy.runner.protocol import Welcome
 from corral.cowboy.runner.report import FAULTS_MAX, Report, write_report
 from corral.cowboy.runner.server import RunnerServer, lock
@@ -194,7 +194,8 @@ class _Runner:
         options = self._options
         faults = find_missing(options.plans.values(), options.inheritance)[:FAULTS_MAX]
         search_path = storable(options.inheritance.variables.get("PATH", ""))
-        warnings = find_restrictions(options.plans.values())[:FAULTS_MAX]
+        outdated = find_outdated(options.plans.values(), options.inheritance)
+        warnings = [*outdated, *find_restrictions(options.plans.values())][:FAULTS_MAX]
         report = Report(search_path=search_path, faults=faults, warnings=warnings)
         if report == self._reported:
             return
@@ -203,6 +204,8 @@ class _Runner:
             self._reported = report
             for fault in faults:
                 _log.warning("prerequisite_missing", why=fault.text)
+            for found in outdated:
+                _log.warning("prerequisite_outdated", why=found.text)
 
     def _ping_watchdog(self, loop: asyncio.AbstractEventLoop) -> None:
         interval_s = self._notifier.watchdog_interval_s

@@ -15,6 +15,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.rights import find_denial
+from corral.cowboy.runner.adapter_versions import check_adapter
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.plan import AcpPlan, ExecPlan, Plan, build_search_path
 
@@ -39,6 +40,16 @@ def find_missing(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findin
             found += _check_folder_and_programs(plan, inheritance.directory)
         if isinstance(plan, AcpPlan):
             found += _check_projects_and_secrets(plan)
+    return list(dict.fromkeys(found))
+
+
+def find_outdated(plans: Iterable[Plan], inheritance: Inheritance) -> list[Finding]:
+    """Return one warning for each adapter or Node.js that is too old."""
+    found: list[Finding] = []
+    for plan in plans:
+        if isinstance(plan, AcpPlan):
+            search_path = build_search_path(plan, plan.working_directory)
+            found += check_adapter(plan.command, search_path, inheritance.sandbox)
     return list(dict.fromkeys(found))
 
 

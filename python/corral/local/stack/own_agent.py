@@ -16,6 +16,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
 from corral.cowboy.runner.acp.tools import mcp
+from corral.cowboy.runner.adapter_versions import check_adapter
 from corral.cowboy.runner.environment import for_runs, read_variables
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.local.servers.redis import write_private
@@ -131,9 +132,12 @@ class OwnAgent:
         if path := shutil.which(program, path=variables.get("PATH")):
             if problem := interpreter_problem(path):
                 print(f"up: warning: {problem[0]} ({problem[1]})", file=sys.stderr)
-            if self.sandbox_plan:
-                search_path = variables.get("PATH", os.defpath)
-                Sandbox(self.sandbox_plan).probe([os.path.abspath(path)], search_path)  # noqa: PTH100
+            search_path = variables.get("PATH", os.defpath)
+            sandbox = Sandbox(self.sandbox_plan) if self.sandbox_plan else None
+            for found in check_adapter(self.runner["command"], search_path, sandbox):
+                print(f"up: warning: {found.text}\n  {found.hint}", file=sys.stderr)
+            if sandbox:
+                sandbox.probe([os.path.abspath(path)], search_path)  # noqa: PTH100
             return
         hint = "install it, or give its path"
         if os.path.isfile(program):  # noqa: PTH113  never raises
@@ -142,8 +146,7 @@ class OwnAgent:
             hint = "write the program and its arguments as separate words, without quotes"
         for preset in presets.load().values():
             if preset.runner.command[0] == program:
-                package = f"{preset.npm}@{preset.version}"
-                hint = f"install it with: npm install -g --prefix ~/.local {package}"
+                hint = f"install it with: {preset.describe_installation()}"
         raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
 
     def _check_optional_parts(self, search_path: str | None) -> Iterator[str]:

@@ -22,6 +22,10 @@ _TOO_LONG = (
 )
 _LIMIT = "the model's rate or usage limit is reached; send this again later"
 _MODEL = "the model is not available; choose another with !model, or ask the operator"
+_OUTDATED = (
+    "its ACP adapter is too old for this model; ask the operator to update the adapter, "
+    "or choose another model with !model"
+)
 _SERVER = "the model's server is overloaded or failing; send this again later"
 _CAUSE_OF_FAILURE = {
     Failure.LOGIN: LOGIN,
@@ -34,6 +38,7 @@ _CAUSE_OF_FAILURE = {
 _LIMIT_NAMES = {"five_hour|session limit": "session usage", "seven_day|weekly": "weekly usage"}
 # The first match wins. A subscription's limit comes with an offer of credits.
 _CAUSES = {
+    r"does not support this model|model requires a newer version|version.too.old": _OUTDATED,
     r"(session|thread).{0,60}(is|already) (in use|locked|open elsewhere)": SESSION_IN_USE,
     r"hit your.{0,20} limit|usage.limit.reached": _LIMIT,
     r"credit|billing|insufficient.(quota|funds|balance)|payment.required|^402\b": _CREDIT,
@@ -104,7 +109,9 @@ class ErrorSigns:
     def describe(self, error: str, data: object, agent_name: str) -> str | None:
         """Like `describe_cause`, but a code in the error's `data` counts before its words."""
         failure = classify_error(error, data)
-        cause = _CAUSE_OF_FAILURE[failure] if failure else describe_cause(error, agent_name)
+        cause = describe_cause(error, agent_name)
+        if failure and cause != _OUTDATED:  # an old adapter has no code for that
+            cause = _CAUSE_OF_FAILURE[failure]
         if cause == _LIMIT:
             return self._describe_limit(error[:4096])
         return describe_login(agent_name) if cause == LOGIN else cause

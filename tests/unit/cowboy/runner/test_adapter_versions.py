@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy import presets
-from corral.cowboy.adapter_versions import check_adapter
+from corral.cowboy.runner.adapter_versions import check_adapter
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write, write_script
 
