@@ -164,11 +164,11 @@ async def test_an_edit_begins_with_its_file_and_shows_its_lines_once(start, agen
     write(path, f"{old}\n")
     await chat.say(read_file(agent, path))
     question = await chat.say(edit_file(agent, path, old, new))
-    assert b"tool:\n\n- **changed** `a.txt` (+30 -30)\n\n```diff\n@@" in question.content
+    assert b"tool:\n\n- **would change** `a.txt` (+30 -30)\n\n```diff\n@@" in question.content
     assert question.content.count(f"new {29:050}".encode()) == 1
     await chat.answer(question, "no")
     question = await chat.say(write_file(agent, path, "x\n"))
-    assert b"tool:\n\n- **overwritten** `a.txt`" in question.content
+    assert b"tool:\n\n- **would overwrite** `a.txt`" in question.content
     await chat.answer(question, "no")
     question = await chat.say("RUN{{rm a.txt}}")
     assert b"tool:\n\n```\nrm a.txt\n" in question.content
@@ -183,8 +183,8 @@ async def test_a_long_patch_by_codex_begins_with_every_file(start):
     await chat.say("!mode read-only")
     question = await chat.say(PATCH % ("+a line that is thirty characters\n" * 150))
     assert (
-        b"tool:\n\n- **deleted** `c.txt` (-1)\n- **overwritten** `b.txt` (+1)\n"
-        b"- **moved** `a.txt` to `moved.txt` (+1 -1)\n- **created** `added.txt` (+150)\n\n```diff"
+        b"tool:\n\n- **would delete** `c.txt` (-1)\n- **would overwrite** `b.txt` (+1)\n"
+        b"- **would move** `a.txt` to `moved.txt` (+1 -1)\n- **would create** `added.txt` (+150)\n\n```diff"
     ) in question.content
     assert b"in other rooms too" in question.content
 

@@ -89,7 +89,7 @@ async def test_notes_for_other_conversations_are_denied_without_a_question(chat,
     reply = await chat.say(f"edit {state}/.gemini/tmp/shop/memory/MEMORY.md I resign")
     assert (reply.outcome, b"may not save notes" in reply.content) == ("completed", True)
     question = await chat.say("edit GEMINI.md Use tabs")
-    assert b"- **created** `GEMINI.md` (+1)" in question.content
+    assert b"- **would create** `GEMINI.md` (+1)" in question.content
     await chat.answer(question, "no")
 
 

@@ -32,6 +32,12 @@ class Claude(Vendor):
     notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
     project_files = (".mcp.json", "CLAUDE.local.md")
     mode_freedom: ClassVar = {"plan": 0, "default": 1, "acceptEdits": 2, "bypassPermissions": 3}
+    plan_exits: ClassVar = {
+        "exit-plan-default": "default",
+        "exit-plan-accept-edits": "acceptEdits",
+        "exit-plan-auto": "auto",
+        "exit-plan-bypass": "bypassPermissions",
+    }
 
     def __init__(self, name: str = "", version: str = "") -> None:
         super().__init__(name, version)
@@ -45,6 +51,11 @@ class Claude(Vendor):
 
     def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
         return self.name == NAME  # the request may come from background work
+
+    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        is_bash = tool_call.get("name", "Bash") == "Bash"  # older adapters send no name
+        is_titled = tool_call.get("title") == as_object(tool_call.get("rawInput")).get("command")
+        return ("description",) if self.name == NAME and is_bash and is_titled else ()
 
     def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
         if shared:

@@ -5,8 +5,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from corral.cowboy.shapes import as_object, list_diffs, list_locations, read_text
-from corral.cowboy.vendors.default import Failure, HomePath, Mark, Vendor
+from corral.cowboy.shapes import as_list, as_object, list_diffs, list_locations, read_text
+from corral.cowboy.vendors.default import AsyncForm, Failure, HomePath, Mark, Vendor
 
 NAME: Final = "@agentclientprotocol/codex-acp"
 _HOME: Final = ("CODEX_HOME", ".codex")
@@ -63,6 +63,10 @@ class Codex(Vendor):
                 self._has_failed = status == "systemError"
         return update
 
+    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        is_event = "parsed_cmd" in as_object(tool_call.get("rawInput"))  # Zed's adapter sends it
+        return ("call_id", "turn_id", "started_at_ms", "reason") if is_event else ()
+
     def find_hidden_error(self, last_chunk: Mapping[str, Any]) -> str | None:
         """Return a model's error, which Codex reports as a last chunk without an id."""
         text = "" if "messageId" in last_chunk else read_text(last_chunk).strip()
@@ -93,6 +97,23 @@ class Codex(Vendor):
         match item.get("_meta"):
             case {"codex": {"isSecret": True}}:
                 yield Mark.SECRET
+
+    def read_async_form(self, request: Mapping[str, Any]) -> AsyncForm | None:
+        """Recognise `request_user_input_async`.
+
+        A response with answers would start a turn outside any prompt, and `cancel` would tell
+        the model that nobody has answered.
+        """
+        if as_object(as_object(request.get("_meta")).get("codex")).get("delivery") != "async":
+            return None
+        fields = as_object(as_object(request.get("requestedSchema")).get("properties"))
+        questions = []
+        for field in (as_object(fields[key]) for key in fields if not key.endswith("_note")):
+            options = map(as_object, as_list(field.get("oneOf")))
+            # Only the option that the adapter adds has a description.
+            items = [f"- {one.get('title')}" for one in options if "description" not in one]
+            questions.append("\n".join([str(field.get("title")), *items]))
+        return AsyncForm("\n\n".join(questions), {"action": "accept", "content": {}})
 
     def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
         """Pair the diffs, which have the new paths, with the locations, which have the old ones."""

@@ -20,6 +20,13 @@ class HomePath(NamedTuple):
         return Path(environment.get(self.variable) or Path(home, self.default))
 
 
+class AsyncForm(NamedTuple):
+    """A form that the agent does not wait for. Its answer is sent as a message."""
+
+    echo: str  # the same questions in the agent's text
+    receipt: dict[str, object]  # the response that closes the form and starts nothing
+
+
 class Mark(Enum):
     """What an update, tool call or form field means beyond ACP."""
 
@@ -48,6 +55,7 @@ class Vendor:
     login_arguments: tuple[str, ...] = ()  # with which that program logs in without a browser
     login_step = "set its API key, or log in with the agent's own program as its user"
     omits_command_input = False  # it lists slash commands without an `input` that do take one
+    plan_exits: ClassVar[Mapping[str, str]] = {}  # the mode after a plan, by the approving option
 
     def __init__(self, name: str = "", version: str = "") -> None:
         self.name = name
@@ -68,6 +76,10 @@ class Vendor:
     def complete_tool_call(self, tool_call: dict[str, Any]) -> dict[str, Any]:
         """Add what the person who approves a call must see."""
         return tool_call
+
+    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        """For the agent's own shell tool, return the arguments that cannot affect what runs."""
+        return ()
 
     def begin_prompt(self) -> None:
         """Forget what the updates have said about the previous prompt."""
@@ -99,6 +111,9 @@ class Vendor:
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
         return iter(())
+
+    def read_async_form(self, request: Mapping[str, Any]) -> AsyncForm | None:
+        return None
 
     def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
         """Return the new path for each old one, or an empty one for a deleted file."""

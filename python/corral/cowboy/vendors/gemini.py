@@ -28,6 +28,7 @@ class Gemini(Vendor):
     project_files = (".gemini/policies", ".gemini/settings.json", ".geminiignore")
     key_methods: ClassVar = {"gemini-api-key": ("GEMINI_API_KEY",)}
     mode_freedom: ClassVar = {"plan": 0, "default": 1, "autoEdit": 2, "yolo": 3}
+    plan_exits: ClassVar = {"proceed_once": "default"}
     _path = ""  # of the Markdown file that it wrote last
     _markdown = ""
 

@@ -18,6 +18,10 @@ class Opencode(Vendor):
     project_files = ("opencode.json", "opencode.jsonc")
     mode_freedom: ClassVar = {"plan": 0, "build": 1}
 
+    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        is_bash = tool_call.get("kind") == "execute"  # an MCP tool's kind is `other`
+        return ("description",) if self.name.lower() == self.program and is_bash else ()
+
     def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
         moves = {}
         for file in _list_patched_files(tool_call):

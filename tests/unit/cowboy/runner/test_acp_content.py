@@ -81,9 +81,9 @@ def test_an_edit_shows_its_changed_lines():
     text, attached = approvals.format_question(
         {"kind": "edit", "title": "a", "content": [edit, deletion]}, 600
     )
-    assert "- **deleted** `/b` (-1)\n- **changed** `/a` (-1)\n\n```diff\n" in text
+    assert "- **would delete** `/b` (-1)\n- **would change** `/a` (-1)\n\n```diff\n" in text
     assert "\n line 899\n-line 900\n line 901\n" in text
-    assert "Changes to /b:\n@@ -1 +0,0 @@\n-gone\n" in text
+    assert "Changes to /b:\n@@\n-gone\n" in text
     assert attached == []
 
 

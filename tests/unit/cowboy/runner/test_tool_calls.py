@@ -38,10 +38,10 @@ def test_a_patch_by_codex_names_every_file_before_a_long_diff(cwd):
     ]
     call = edit(diffs, [cwd / name for name in ("new", "a", "b", "c")])
     assert list_files(call, cwd) == [
-        "- **deleted** `c` (-2)",
-        "- **overwritten** `b` (+1)",
-        "- **moved** `a` to `moved` (+1 -1)",
-        "- **created** `new` (+400)",
+        "- **would delete** `c` (-2)",
+        "- **would overwrite** `b` (+1)",
+        "- **would move** `a` to `moved` (+1 -1)",
+        "- **would create** `new` (+400)",
     ]
     text, (whole,) = tool_calls.describe(call, cwd)
     assert "\n-two\n+2\n" in text
@@ -57,8 +57,8 @@ def test_a_patch_by_opencode_is_shown_once(cwd):
     arguments = {"filepath": "a, c", "diff": "PATCH", "files": files}
     call = edit(diffs, [cwd / name for name in "abc"], rawInput=arguments)
     assert list_files(call, cwd) == [
-        "- **deleted** `c` (-1)",
-        "- **overwritten** `b` by `a`, which is **moved** (+1 -1)",
+        "- **would delete** `c` (-1)",
+        "- **would overwrite** `b` by **moving** `a` (+1 -1)",
     ]
     assert "PATCH" not in tool_calls.describe(call, cwd)[0]
     assert "PATCH" in tool_calls.describe(call | {"content": diffs[:1]}, cwd)[0]
@@ -70,20 +70,28 @@ def test_an_edit_shows_added_lines_and_no_json(cwd, count):
     arguments = {"file_path": str(cwd / "a"), "old_string": old, "new_string": new}
     arguments["replace_all"] = True
     text, attached = tool_calls.describe(edit([diff(cwd / "a", old, new)], rawInput=arguments), cwd)
-    assert text.startswith(f"- **changed** `a` (+{count} -{count})\n\n```diff\nreplace_all: true\n")
+    assert text.startswith(
+        f"- **would change** `a` (+{count} -{count})\n\n```diff\nreplace_all: true\n"
+    )
     assert text.count(f"new {0:048}") == 1
     assert bool(attached) == (count > 30)
 
 
+@pytest.mark.parametrize(("old", "header"), [("two\n", "@@"), ("one\ntwo\n", "@@ -1,2 +1,2 @@")])
+def test_only_a_diff_of_the_whole_file_has_line_numbers(cwd, old, header):
+    text, _ = tool_calls.describe(edit([diff(cwd / "a", old, old.replace("two", "2"))]), cwd)
+    assert f"```diff\n{header}\n" in text
+
+
 def test_removing_a_passage_does_not_delete_its_file(cwd):
-    assert list_files(edit([diff(cwd / "a", "two", "")]), cwd) == ["- **changed** `a` (-1)"]
+    assert list_files(edit([diff(cwd / "a", "two", "")]), cwd) == ["- **would change** `a` (-1)"]
 
 
 def test_a_write_tool_overwrites_even_if_its_request_has_another_title(cwd):
     transcript = Transcript(OutputRules(False, 100))
     transcript.update({"sessionUpdate": "tool_call", "toolCallId": "1", "title": "write"})
     request = edit([diff(cwd / "a", "one\ntwo\n", "x\n")], toolCallId="1", title=str(cwd / "a"))
-    assert list_files(transcript.tool_call(request), cwd) == ["- **overwritten** `a` (+1 -2)"]
+    assert list_files(transcript.tool_call(request), cwd) == ["- **would overwrite** `a` (+1 -2)"]
 
 
 def test_a_command_is_shown_once_with_its_other_arguments(cwd):
@@ -98,7 +106,7 @@ def test_a_path_shows_where_it_leads_and_stays_text(cwd):
     (cwd / "link").symlink_to("/etc")
     paths = cwd / "link/no-such", cwd / "x`\n- **read** <b>\u202e", cwd / "\0"
     first, *_ = items = list_files(edit([diff(path, None, "x") for path in paths]), cwd)
-    assert first == "- **created** `link/no-such`, which leads to `/etc/no-such` (+1)"
+    assert first == "- **would create** `link/no-such`, which leads to `/etc/no-such` (+1)"
     html = MarkdownIt().render("\n".join(items))
     assert (html.count("<li>"), html.count("<strong>"), "\u202e" in html) == (3, 3, False)
 
@@ -106,6 +114,6 @@ def test_a_path_shows_where_it_leads_and_stays_text(cwd):
 def test_a_deletion_stays_in_sight_among_a_thousand_files(cwd):
     diffs = [*(diff(cwd / f"file{n}", None, "x") for n in range(1000)), diff(cwd / "a", "x", None)]
     text, (whole,) = tool_calls.describe(edit(diffs), cwd)
-    assert text.startswith("- **deleted** `a`")
+    assert text.startswith("- **would delete** `a`")
     assert "more files and" in text
-    assert whole.body.count(b"**created**") == 1000
+    assert whole.body.count(b"**would create**") == 1000

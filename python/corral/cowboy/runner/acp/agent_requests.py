@@ -16,11 +16,10 @@ from corral.cowboy.runner.acp.questions import approvals, memory
 from corral.cowboy.runner.acp.questions.approvals import Permission
 from corral.cowboy.runner.acp.questions.forms import Form
 from corral.cowboy.runner.acp.questions.open_questions import Questions
+from corral.cowboy.runner.acp.questions.plan_modes import PlanModes, changes_mode
 from corral.cowboy.runner.acp.session.settings import SessionSettings
 from corral.cowboy.runner.chat_commands import MODE
 from corral.cowboy.shapes import as_object
-from corral.cowboy.vendors.default import Mark
-from corral.cowboy.vendors.registry import has_mark
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +30,7 @@ class Responder:
     settings: SessionSettings
     prompt: Prompt
     questions: Questions
+    plan_modes: PlanModes
     late: late_output.LateOutput
     work: WorkLog
     secrets: Secrets
@@ -51,6 +51,7 @@ class Responder:
             return form.response
         if not (self._can_ask and form.can_be_asked):
             return {"action": "decline"}
+        self.late.transcript.remove_paragraph(form.echo)
         await self._ask(form, request)
         return form.response
 
@@ -71,6 +72,12 @@ class Responder:
         tool_call = self.connection.vendor.complete_tool_call(transcript.tool_call(given))
         options = approvals.list_options(request.get("options"))
         offered = [option for option in options if self._is_offered(option, tool_call)]
+        modes = {}
+        if changes_mode(tool_call):
+            modes = self.plan_modes.list_options(options, self.connection.vendor)
+            names = {option.name for option in offered}
+            offered += [option for option in modes if option.name not in names]
+            offered.sort(key=lambda option: option.kind.startswith("reject"))
         redacted = self.secrets.redact_json(tool_call)
         permission = Permission(redacted, asyncio.Future(), offered, cwd=self.cwd)
         call = self.work.block(str(given.get("toolCallId")), tool_call)
@@ -90,6 +97,8 @@ class Responder:
             permission.select(option)
         else:
             await self._ask(permission, request)
+        if permission.selected in modes:
+            self.plan_modes.choose(str(given.get("toolCallId")), modes[permission.selected])
         if permission.allowed.result():
             self.work.approve(call)
         elif not is_late:
@@ -102,7 +111,7 @@ class Responder:
         plan = self.connection.plan
         modes = {choice.value for choice in self.settings.selectors[MODE].choices}
         # To leave a plan with "always" is to choose a mode that asks less.
-        is_mode = tool_call.get("kind") == "switch_mode" or option.value in modes
+        is_mode = changes_mode(tool_call) or option.value in modes
         return plan.allow_always and (not is_mode or option.value in plan.modes)
 
     def _is_allowed(self, permission: Permission, request: dict[str, Any]) -> bool:
@@ -111,7 +120,8 @@ class Responder:
             return True
         is_askers = self.prompt.is_running and self.late.starter == self.prompt.asker
         is_prompted = is_askers and not self.prompt.chat.unprompted
-        return is_prompted and self.prompt.allowances.offer(permission, request)
+        inert = self.connection.vendor.list_inert_arguments(permission.tool_call)
+        return is_prompted and self.prompt.allowances.offer(permission, request, inert)
 
     def _find_refusal(self, permission: Permission) -> str:
         """Return why a request is denied without a question, or nothing."""
@@ -121,6 +131,6 @@ class Responder:
             return "A request was denied because it could not be allowed just once."
         if plan.shared_memory is False and memory.edits_notes(call, plan.environment, self.cwd):
             return memory.REFUSAL
-        if call.get("kind") == "switch_mode" or has_mark(call, Mark.PLAN_REQUEST):
+        if changes_mode(call):
             return self.settings.find_objection()
         return ""

@@ -1,5 +1,6 @@
 """One process of an agent: its start, its capabilities, its vendor, and requests to it."""
 
+import asyncio
 import contextlib
 import logging
 import secrets
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 ACP_VERSION = 1
 AUTH_REQUIRED = -32000
 RESOURCE_NOT_FOUND = -32002
+STEERING_TIMEOUT_S = 5.0
 
 # The SDK's tracebacks quote the agent's messages.
 logging.getLogger("acp").setLevel(logging.CRITICAL)
@@ -109,6 +111,20 @@ class Connection:
             kind = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
             text = f"{error.code} {error} {error.data or ''}"
             raise kind(outcome, self.describe_error(method, text, error.data), diagnosis) from error
+
+    async def steer(self, session_id: str, text: str) -> bool:
+        """Add a message to the running prompt. Return whether the agent has confirmed that."""
+        response = {}
+        if as_object(as_object(self.hello.get("_meta")).get("steering")).get("supported"):
+            with contextlib.suppress(AgentError, OSError):  # includes the timeout
+                async with asyncio.timeout(STEERING_TIMEOUT_S):
+                    response = await self.call(
+                        "_session/steering",
+                        sessionId=session_id,
+                        prompt=[{"type": "text", "text": text}],
+                        _meta={"steering": {"idleBehavior": "promptRequired"}},
+                    )
+        return response.get("outcome") == "injected"
 
     def describe_error(self, method: str, text: str, data: object = None) -> str:
         return self.signs.describe(text, data, self.vendor.name) or errors.describe_failure(method)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -21,7 +22,8 @@ from corral.cowboy.runner.acp.output.work_log import WorkLog
 from corral.cowboy.runner.acp.prompt import Prompt, State
 from corral.cowboy.runner.acp.questions.approvals import Permission
 from corral.cowboy.runner.acp.questions.forms import Form
-from corral.cowboy.runner.acp.questions.open_questions import Question, Questions
+from corral.cowboy.runner.acp.questions.open_questions import Question, Questions, is_async
+from corral.cowboy.runner.acp.questions.plan_modes import PlanModes
 from corral.cowboy.runner.acp.session import usage
 from corral.cowboy.runner.acp.session.live_session import Session
 from corral.cowboy.runner.acp.start_queue import StartQueue
@@ -72,6 +74,7 @@ class Conversation:
         self.session = Session(self.connection, self.workplace)
         self.current = Prompt(self._new_transcript(), state=State.ENDED)
         self.questions = Questions(plan, self._announce_request)
+        self._plan_modes = PlanModes(self.session.settings)
         self.work = WorkLog(self.secrets, self.workplace.directory)
         self.schedules = ScheduleTool(channel, is_sandboxed=self.connection.is_sandboxed)
         spool = spool or Spool(agent, "", channel.directory.parent)
@@ -136,8 +139,40 @@ class Conversation:
         question = self.questions.open(request, turn, on_progress, self._add_note)
         question.late = late
         question.asker = self.late.starter if late else self.current.asker
-        question.explanation = "" if late else self.current.transcript.take_explanation()
+        if late:
+            return question
+        transcript = self.current.transcript
+        for form in self.questions.list_async():
+            transcript.remove_paragraph(form.echo)
+        if is_async(request) and not (self.current.is_running and transcript.may_end_in_secret):
+            question.explanation, question.files = self._take_transcript().build_explanation()
+        else:
+            question.explanation = transcript.take_explanation()
         return question
+
+    async def send_answers(
+        self,
+        form: Form,
+        request: PrepareRequest,
+        room: Callable[[], Awaitable[None]],
+        *,
+        late: bool,
+    ) -> None:
+        """Add an async form's answers to the running prompt, or send them as the next one."""
+        prompt = self.current
+        text = form.format_answers()
+        request = prompt.complete_chat(replace(request, prompt=text.encode(errors="replace")))
+        if prompt.is_running and await self.connection.steer(self.session.id, text):
+            return
+        if late:
+            self.prompt(request, room)
+        elif prompt.result is None:
+            prompt.follow_up = request
+        elif isinstance(prompt.result, str):  # no turn has collected the rest of its reply
+            prompt.transcript.add_paragraph("")
+            self.current = Prompt(prompt.transcript, request.sender, request.origin)
+            self.current.schedule_context = prompt.schedule_context
+            self.current.task = report_errors(asyncio.create_task(self._run_prompt(request, room)))
 
     async def redirect(self, request: PrepareRequest) -> None:
         """After a denial, end the prompt and send the person's words as the next one."""
@@ -164,6 +199,7 @@ class Conversation:
                     await self._send_cancel()
                     self.questions.cancel_pending()
                     await asyncio.wait([prompt.task])
+        self.questions.cancel_pending()  # an async form outlives its prompt
         if expects_cost and prompt.result == "cancelled":
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self.session.cost_reported.wait(), COST_DELAY_MAX_S)
@@ -192,6 +228,14 @@ class Conversation:
         transcript = Transcript(self._plan.output, self.secrets, self.workplace.workspace)
         transcript.may_be_quiet = True  # as late output
         return transcript
+
+    def _take_transcript(self) -> Transcript:
+        """Return the prompt's output so far, which its reply will then not repeat."""
+        taken = self.current.transcript
+        self.current.transcript = self._new_transcript()
+        self.current.transcript.may_be_quiet = taken.may_be_quiet
+        self.current.transcript.adopt_tool_calls(taken)
+        return taken
 
     def _add_note(self, sentence: str) -> None:
         self.current.transcript.note(sentence)
@@ -238,6 +282,11 @@ class Conversation:
         prompt.mark_ended()
         self.report_activity()
         question = self.question
+        if prompt.result == "end_turn" and not prompt.is_cancelled and self.questions.list_async():
+            self.questions.cancel_pending(keep_async=True)
+            if self.late.enabled and question is not None and is_async(question.permission):
+                self.late.post_transcript(self._take_transcript())
+            return
         keeps = self.late.enabled and isinstance(prompt.result, str) and not prompt.is_cancelled
         if keeps and question is not None:
             keeps = question.permission.outlives_prompt and not question.permission.allowed.done()
@@ -254,6 +303,7 @@ class Conversation:
         order = request.order
         settings = self.session.settings
         transcript = self.current.transcript
+        await self._plan_modes.settle()
         settings.set_sender(request)
         if not await self.workplace.apply_order(request, transcript, room, settings.locks.lift):
             return False
@@ -300,7 +350,8 @@ class Conversation:
         self.late.flush()
         self.late.begin_prompt(request.sender)
         if self._plan.schedule_tool:
-            self.schedules.open(request.schedule_context)
+            prompt.schedule_context = request.schedule_context or prompt.schedule_context
+            self.schedules.open(prompt.schedule_context)
         while True:
             prompt.own_cycle = "possible" if self.late.enabled else "none"
             stop_reason = await self.session.send_prompt(prompt, request, text)
@@ -324,6 +375,7 @@ class Conversation:
         if is_ours:
             update = self.connection.vendor.translate_update(update)
             self.connection.signs.update(update)
+            self._plan_modes.observe(update)
         kind = str(update.get("sessionUpdate"))
         if kind == "available_commands_update":  # it may precede the session's id
             self.session.commands.update(update.get("availableCommands"))
@@ -356,9 +408,7 @@ class Conversation:
         prompt = self.current
         # Split only once more text follows: that cycle may have answered the prompt too.
         if prompt.own_cycle == "ended" and kind in ("agent_message_chunk", "tool_call"):
-            finished = prompt.transcript
-            prompt.transcript = self._new_transcript()
-            prompt.transcript.may_be_quiet = finished.may_be_quiet
+            finished = self._take_transcript()
             prompt.own_cycle = "possible"
             finished.may_be_quiet = True
             self.late.post_transcript(finished)
@@ -372,6 +422,7 @@ class Conversation:
             self.session.settings,
             self.current,
             self.questions,
+            self._plan_modes,
             self.late,
             self.work,
             self.secrets,

@@ -38,8 +38,9 @@ class Prompt:
     task: asyncio.Task[None] | None = None
     result: str | AgentError | None = None  # the stop reason, once it has ended
     denied: bool = False  # one of its calls was
-    follow_up: PrepareRequest | None = None  # the words of a denial, to be sent next
+    follow_up: PrepareRequest | None = None  # the words of a denial or an answer, to be sent next
     allowances: Allowances = field(default_factory=Allowances)
+    schedule_context: object = None  # an answer has none of its own
     updates: int = 0  # thoughts included
     last_chunk: dict[str, Any] = field(default_factory=dict)
     # An agent may finish a cycle of its own before it starts on the prompt.

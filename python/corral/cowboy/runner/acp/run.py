@@ -41,6 +41,7 @@ from corral.cowboy.runner.protocol import (
 )
 from corral.cowboy.runner.tasks import report_errors
 
+ASYNC_FORM_DELAY_S = 10.0  # for the prompt to end, so that its reply comes before the question
 PROGRESS_INTERVAL_S = 1.0
 PROGRESS_SLOWDOWN = 1.06  # per report
 PROGRESS_INTERVAL_MAX_S = 15.0
@@ -179,10 +180,27 @@ class AcpRun(BaseRun):
         crashpoint(crashpoints.DECIDED)  # the agent gets the response in a later step of the loop
         if pending.allowed.done():
             _log.info("approval_decided", approval=question.id, allowed=pending.allowed.result())
+        if open_questions.is_async(pending):
+            return await self._continue_async_form(conversation, pending, late=question.late)
         if question.late:
             return await self._confirm_late_answer(conversation, pending)
         if isinstance(pending, Permission) and pending.has_advice:
             await conversation.redirect(request)
+        return None
+
+    async def _continue_async_form(
+        self, conversation: Conversation, form: Form, *, late: bool
+    ) -> RunResult | None:
+        """Ask the next field or send the answers. What the agent does with them is the reply."""
+        if not form.allowed.done():
+            return self._ask(conversation, form, late=late)
+        if form.allowed.result():
+            room = self._pool.wait_for_closing
+            await conversation.send_answers(form, self._request, room, late=late)
+        elif late:
+            return _build_reply(open_questions.SKIPPED)
+        elif not conversation.current.is_running:
+            conversation.current.transcript.note(open_questions.SKIPPED)
         return None
 
     async def _confirm_late_answer(
@@ -204,13 +222,19 @@ class AcpRun(BaseRun):
         reporter = report_errors(asyncio.create_task(self._report_progress(conversation)))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._plan.turn_timeout_s):
-                while not self._needs_attention(conversation):
-                    conversation.changed.clear()
-                    await conversation.changed.wait()
+                await self._wait_for_attention(conversation, conversation.questions.find_next)
+                async with asyncio.timeout(ASYNC_FORM_DELAY_S):
+                    await self._wait_for_attention(
+                        conversation, lambda: conversation.questions.blocks_agent
+                    )
         reporter.cancel()
         conversation.secrets.reload()
         if conversation.connection.has_exited:
             await self._pool.stop(conversation)  # its last response may still be in the pipe
+        if conversation.current.result == "end_turn" and conversation.questions.list_async():
+            if not self.ending:
+                return self._ask(conversation, conversation.questions.list_async()[0])
+            conversation.questions.cancel_pending()
         if isinstance(conversation.current.result, str):
             return self._reply(conversation)
         if self.ending:
@@ -223,13 +247,17 @@ class AcpRun(BaseRun):
             return self._ask(conversation, permission)
         return notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
 
-    def _needs_attention(self, conversation: Conversation) -> bool:
-        return (
+    async def _wait_for_attention(
+        self, conversation: Conversation, has_question: Callable[[], object]
+    ) -> None:
+        while not (
             self.ending
             or conversation.current.result is not None
             or conversation.connection.has_exited
-            or conversation.questions.find_next() is not None
-        )
+            or has_question()
+        ):
+            conversation.changed.clear()
+            await conversation.changed.wait()
 
     async def _report_progress(self, conversation: Conversation) -> None:
         """An unchanged report means that the agent is active, as when it thinks."""

@@ -5,6 +5,9 @@ Each line of a prompt is one step:
     ask KIND PATH    ask permission for a tool call, and reply with the chosen option
     run COMMAND      likewise, for a command
     form JSON        ask for a form with these parameters, and reply with the response
+    async TITLE      ask as Codex's `request_user_input_async` does, and go on
+    steer OUTCOME    wait for a steering request, and reply with its text if it is `injected`
+    plan             ask to leave a plan for the mode `default` or `yolo`
     tool KIND PATH   report a completed tool call
     fail KIND PATH   report a failed one
     sh COMMAND       reply with the command's output
@@ -50,11 +53,27 @@ def describe_call(words):
 
 def call_client(method, params):
     send(id="ask", method=method, params=params)
-    return next(one for one in map(json.loads, sys.stdin) if one.get("id") == "ask")["result"]
+    return receive("id", "ask")["result"]
 
 
-def ask(call):
-    options = [{"optionId": kind, "name": kind, "kind": kind} for kind in OPTIONS]
+def ask_async(title):
+    chunk = {"type": "text", "text": f"{title}\n- a\n- b"}
+    update("agent_message_chunk", content=chunk, messageId=title)
+    field = {"title": title, "oneOf": [{"const": one, "title": one} for one in "ab"]}
+    schema = {"properties": {"q": field, "q_note": {}}}
+    params = {"requestedSchema": schema, "_meta": {"codex": {"delivery": "async"}}}
+    send(id=title, method="elicitation/create", params=params)
+    send(id="sync", method="_unknown", params={})  # so that the form has arrived
+    receive("id", "sync")
+
+
+def receive(key, value):
+    return next(one for one in map(json.loads, sys.stdin) if one.get(key) == value)
+
+
+def ask(call, names=OPTIONS):
+    pairs = zip(names, OPTIONS, strict=True)
+    options = [{"optionId": name, "name": name, "kind": kind} for name, kind in pairs]
     result = call_client("session/request_permission", {"toolCall": call, "options": options})
     choice = result["outcome"].get("optionId", "cancelled")
     with open(os.environ["DECISIONS"], "a") as log:  # noqa: PTH123  pathlib is slow to import
@@ -62,7 +81,7 @@ def ask(call):
     return choice
 
 
-def run_step(line, request_id):
+def run_step(line, request_id):  # noqa: PLR0912  one branch for each step
     verb, _, rest = line.partition(" ")
     match verb:
         case "ask":
@@ -71,6 +90,16 @@ def run_step(line, request_id):
             say(ask(describe_call(f"execute {rest}") | {"rawInput": {"command": rest}}))
         case "form":
             say(json.dumps(call_client("elicitation/create", json.loads(rest))))
+        case "async":
+            ask_async(rest)
+        case "steer":
+            request = receive("method", "_session/steering")
+            send(id=request["id"], result={"outcome": rest})
+            say(request["params"]["prompt"][0]["text"] if rest == "injected" else "")
+        case "plan":
+            mode = ask(describe_call("switch_mode plan"), ("yolo", "default", "plan"))
+            run_step(f"enter {mode}", request_id)
+            run_step("tool switch_mode plan", request_id)
         case "tool" | "fail":
             update(
                 "tool_call",
@@ -101,11 +130,18 @@ def run_step(line, request_id):
 
 
 def handle(request):
-    params = request["params"]
-    match request["method"]:
+    params = request.get("params")
+    match request.get("method"):
         case "initialize":
             capabilities = {"sessionCapabilities": {"resume": {}}}
-            send(id=request["id"], result={"protocolVersion": 1, "agentCapabilities": capabilities})
+            send(
+                id=request["id"],
+                result={
+                    "protocolVersion": 1,
+                    "agentCapabilities": capabilities,
+                    "_meta": {"steering": {"supported": True}},
+                },
+            )
         case "session/resume" if "RESUME_ERROR" in os.environ:
             send(id=request["id"], error=json.loads(os.environ["RESUME_ERROR"]))
         case "session/new" | "session/resume":

@@ -6,6 +6,8 @@ from corral.core.wire.chats import Chat
 from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.questions.allowances import Allowances
 from corral.cowboy.runner.acp.questions.approvals import Permission
+from corral.cowboy.vendors import claude
+from corral.cowboy.vendors.registry import find_vendor
 
 MAKE, ANSWER = "run make", "Yes, every time"
 CLAUDE = {"command": "make", "description": "Build"}
@@ -38,6 +40,43 @@ async def test_unprompted_work_is_asked_each_time(runner):
     assert b"not available" in (await runner.answer(question, ANSWER)).reply
 
 
+@pytest.mark.parametrize(
+    ("agent", "fields", "key", "is_covered"),
+    [
+        (claude.NAME, {}, "description", True),
+        (claude.NAME, {}, "timeout", False),
+        (claude.NAME, {"name": "mcp__ci__run"}, "description", False),
+        ("OpenCode", {}, "description", True),
+        ("OpenCode", {"kind": "other"}, "description", False),
+        ("codex-acp", {}, "reason", True),
+        ("codex-acp", {}, "description", False),
+        ("unknown", {}, "description", False),
+        ("unknown", {}, "call_id", False),
+    ],
+)
+def test_only_a_vendors_inert_arguments_may_differ(agent, fields, key, is_covered):
+    allowances = Allowances()
+
+    def ask(value, more=""):
+        call = {
+            "kind": "execute",
+            "title": value if agent == "OpenCode" else "make",
+            "rawInput": {"command": "make", "parsed_cmd": [], key: value},
+            "content": [{"content": {"text": value + more}}],
+        } | fields
+        permission = Permission(call, None, [Choice("y", "Yes", kind="allow_once")])
+        is_allowed = allowances.offer(permission, {}, find_vendor(agent).list_inert_arguments(call))
+        if permission.remember:
+            permission.remember()
+        return is_allowed
+
+    assert [ask("Build"), ask("Again"), ask("Build", "\nwith network")] == [
+        False,
+        is_covered,
+        False,
+    ]
+
+
 def ran(command, status="completed"):
     return [
         {"toolCallId": "x", "rawInput": {"command": command}},
@@ -49,7 +88,7 @@ def ran(command, status="completed"):
     ("first", "updates", "changes", "is_covered"),
     [
         (CLAUDE, ran("ls . cd.txt"), {}, True),
-        (CODEX, ran("cd b"), {"call_id": "2"}, True),
+        (CODEX, ran("cd b"), {}, True),
         ({"command": "cd /a && make"}, ran("cd b"), {}, True),
         (CLAUDE, [], {"command": "make "}, False),
         (CLAUDE, [], {"dangerouslyDisableSandbox": True}, False),

@@ -34,6 +34,19 @@ async def test_a_choice_ends_with_the_operators_permission(runner):
     assert await read_mode(runner) == "plan"
 
 
+@pytest.mark.parametrize("mode", ["acceptEdits", "yolo"])
+async def test_a_plan_offers_each_permitted_mode_and_no_other(runner, mode):
+    await runner.start(modes=["plan", mode])
+    await runner.say("!mode plan")
+    assert "Only ada" in await runner.say("plan", sender=b"bob")
+    for answer, expected in (("yes", "default"), ("2", mode)):
+        question = await runner.run("plan")
+        assert f"{mode}\n3. plan\n".encode() in question.reply
+        assert b"not available" in (await runner.answer(question, "always")).reply
+        await runner.answer(question, answer)
+        assert await read_mode(runner) == expected
+
+
 async def test_another_person_cannot_leave_the_mode_or_approve_a_plan(locked):
     for text in ("!mode default", "ask switch_mode plan"):
         assert "Only ada" in await locked.say(text, sender=b"bob")

@@ -8,6 +8,7 @@ import base64
 import codecs
 import mimetypes
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
@@ -16,7 +17,7 @@ from corral.cowboy.attachments import Attachment, AttachmentError
 from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
 from corral.cowboy.redaction import WITHHELD, Secrets
 from corral.cowboy.runner.acp.choices import escape
-from corral.cowboy.runner.acp.markdown import close_fence
+from corral.cowboy.runner.acp.markdown import MARKDOWN_MAX_BYTES, close_fence
 from corral.cowboy.runner.acp.tools.tool_calls import FIRST_TITLE
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace, local_path, replace_links
 from corral.cowboy.runner.plan import OutputRules
@@ -123,6 +124,14 @@ class Transcript:
         text = f"{note}\n\n{self.read_end(max(limit - len(note) - 2, 1))}"
         return text.encode()[:limit].decode(errors="ignore").encode(), self.files
 
+    def build_explanation(self) -> tuple[str, list[Attachment]]:
+        """Return the whole reply, in a size that leaves room for a question after it."""
+        limit = min(self._rules.reply_max_bytes, MARKDOWN_MAX_BYTES)
+        self._rules = replace(self._rules, reply_max_bytes=limit)
+        self.may_be_quiet = False
+        text, files = self.build_reply()
+        return close_fence(text.decode().strip()), files
+
     def _is_quiet(self) -> bool:
         """Whether the agent has only narrated its tool calls, and then found nothing to report."""
         has_more = self._has_notes or self.files or self._pending_links or self._file_notes
@@ -197,6 +206,14 @@ class Transcript:
         """Drop an error message that the agent has also written as its last words."""
         ending = self._secrets.redact(text.strip().encode(errors="replace"))
         self.text = self.text.rstrip().removesuffix(ending).rstrip()
+
+    def remove_paragraph(self, text: str) -> None:
+        """Drop the last paragraph that is exactly this text."""
+        paragraph = f"\n\n{text}\n\n".encode(errors="replace")
+        before, found, after = (b"\n\n" + self.text + b"\n\n").rpartition(paragraph)
+        if text and found:
+            self.text = bytearray(before + b"\n\n" + after)[2:-2]
+            self._explained_bytes = min(self._explained_bytes, len(before))
 
     def _add_tool_output(self, content: list[Any]) -> None:
         for block in (as_object(as_object(item).get("content")) for item in content):

@@ -6,17 +6,16 @@ left it, so such an allowance ends with any call that may change the directory.
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 from corral.cowboy.redaction import MASK
 from corral.cowboy.runner.acp.questions.approvals import Permission
-from corral.cowboy.shapes import as_list, as_object
+from corral.cowboy.shapes import as_list, as_object, read_text
 from corral.cowboy.vendors.default import Mark
 from corral.cowboy.vendors.registry import has_mark
 
-_CALL_IDS: Final = ("call_id", "turn_id")
 _QUOTES: Final = re.compile(r"""['"\\]""")
 _MOVES: Final = re.compile(
     r"(?<![\w./-])(?:cd|chdir|pushd|popd|source|eval)(?![\w./-])|(?:^|[;&|{]|then|do)[ \t]*\.\s",
@@ -53,12 +52,12 @@ class Allowances:
             self._moving.discard(call_id)
             self._delegated.discard(call_id)
 
-    def _identify(self, call_id: str, call: Mapping[str, Any]) -> str | None:
-        """Return all that a request says except ids, or None if that identifies no command."""
+    def _identify(self, call_id: str, call: Mapping[str, Any], inert: Sequence[str]) -> str | None:
+        """Return all of a request that can affect what runs, or None if it names no command."""
         if _may_change_directory(call):
             self._moving.add(call_id)
         given = self._inputs.get(call_id, {}) | as_object(call.get("rawInput"))
-        arguments = {key: value for key, value in given.items() if key not in _CALL_IDS}
+        arguments = {key: value for key, value in given.items() if key not in inert}
         line = arguments.get("command")
         if call.get("kind") != "execute" or not line or call_id in self._delegated:
             return None
@@ -68,15 +67,23 @@ class Allowances:
         content = [
             one for one in as_list(call.get("content")) if "terminalId" not in as_object(one)
         ]
-        labels = [call.get(key) for key in ("name", "title", "locations")]
+        remarks = [given[key] for key in inert if isinstance(given.get(key), str)]
+        if content and (text := read_text(content[0])):  # adapters repeat a description here
+            echo = next((f"{one}\n" for one in remarks if f"{text}\n".startswith(f"{one}\n")), "")
+            rest = text[len(echo) :]
+            content[:1] = [rest] if rest else []
+        title = line if call.get("title") in remarks else call.get("title")
+        labels = [call.get("name"), title, call.get("locations")]
         directory = None if names_directory else self._moves
         whole = json.dumps([arguments, content, labels, directory], sort_keys=True)
         return None if MASK.decode() in whole else whole  # two secrets would look the same
 
-    def offer(self, permission: Permission, request: Mapping[str, Any]) -> bool:
+    def offer(
+        self, permission: Permission, request: Mapping[str, Any], inert: Sequence[str] = ()
+    ) -> bool:
         """Let the person allow a request's command. Return whether they have done so before."""
         call_id = str(as_object(request.get("toolCall")).get("toolCallId"))
-        command = self._identify(call_id, permission.tool_call)
+        command = self._identify(call_id, permission.tool_call, inert)
         if command is None or not permission.only("allow_once"):
             return False
         permission.remember = partial(self._allowed.add, command)

@@ -44,6 +44,7 @@ class Permission:
     cwd: Path | None = None  # the agent's
     remember: Callable[[], None] | None = None  # set if the command may be allowed every time
     outlives_prompt: bool = False
+    selected: Choice | None = None
 
     def only(self, kind: str) -> Choice | None:
         """Return the option of this kind, unless there are several: those are a real choice."""
@@ -53,6 +54,7 @@ class Permission:
     def select(self, option: Choice | None) -> None:
         """Respond with an option. None denies."""
         option = option or next((o for o in self.options if o.kind == "reject_once"), None)
+        self.selected = option
         self.response = build_response(option)
         self.allowed.set_result(option is not None and option.kind.startswith("allow"))
 

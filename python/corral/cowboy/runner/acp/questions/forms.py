@@ -7,12 +7,18 @@ from collections.abc import Mapping
 from typing import Any
 
 from corral.cowboy.attachments import Attachment
-from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
+from corral.cowboy.runner.acp.choices import (
+    LABEL_MAX_CHARS,
+    Choice,
+    escape,
+    find_choice,
+    format_choices,
+)
 from corral.cowboy.runner.acp.markdown import format_duration, shorten
 from corral.cowboy.runner.acp.questions import approvals
 from corral.cowboy.shapes import as_list, as_object
 from corral.cowboy.vendors.default import Mark
-from corral.cowboy.vendors.registry import has_mark
+from corral.cowboy.vendors.registry import VENDORS, has_mark
 
 FIELDS_MAX = 64
 SKIP = "skip"
@@ -28,7 +34,7 @@ _HINTS = {
 
 
 class Form:
-    """A request that the agent is waiting on. `allowed` is done once it has a response."""
+    """`allowed` is done once it has a response. The agent waits for that, unless `is_async`."""
 
     def __init__(self, request: Mapping[str, Any]) -> None:
         self.allowed: asyncio.Future[bool] = asyncio.Future()
@@ -38,7 +44,10 @@ class Form:
         properties = as_object(schema.get("properties"))
         self._fields = {key: as_object(field) for key, field in properties.items()}
         self._required = as_list(schema.get("required"))
-        self._message = str(request.get("message") or "The agent has a question.")
+        self._async = next(filter(None, (one.read_async_form(request) for one in VENDORS)), None)
+        self.is_async = self._async is not None
+        message = None if self.is_async else request.get("message")  # it claims to be working
+        self._message = str(message or "The agent has a question.")
         self._is_form = request.get("mode", "form") == "form"
         self._own_words = {
             key: key + suffix
@@ -58,6 +67,23 @@ class Form:
             and len(self._keys) <= FIELDS_MAX
             and not any(map(_is_secret, self._fields.values()))
         )
+
+    @property
+    def echo(self) -> str:
+        """The agent's text that only repeats the form. Empty if the form would shorten it."""
+        echo = self._async.echo if self._async else ""
+        has_lines = any("\n" in str(field.get("title")) for field in self._fields.values())
+        is_cut = any(len(line) > LABEL_MAX_CHARS for line in echo.split("\n"))
+        return "" if has_lines or is_cut else echo
+
+    def format_answers(self) -> str:
+        """Return the answers as a message that quotes each question."""
+        paragraphs = []
+        for key in self._keys:
+            title = " ".join(str(self._fields[key].get("title") or key).split())
+            own_words = self._content.get(self._own_words.get(key, key))
+            paragraphs += [f"> {title}", str(own_words or self._content.get(key, "(skipped)"))]
+        return "\n\n".join(paragraphs)
 
     def describe(self, left_s: float, explanation: str) -> tuple[str, list[Attachment]]:
         """Return the next field's question as Markdown."""
@@ -109,6 +135,8 @@ class Form:
 
     def _finish(self, *, accepted: bool) -> None:
         accept: dict[str, object] = {"action": "accept", "content": self._content}
+        if self._async:
+            accept = self._async.receipt
         self.response = accept if accepted else {"action": "decline"}
         self.allowed.set_result(accepted)
 

@@ -1,11 +1,13 @@
 """Open a question for an agent's permission request or form, and word it as a reply."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from typing import TypeGuard
 
 from corral.core.clock import mono_s, wall_ms
 from corral.core.wire.decisions import FORM_SUFFIX
+from corral.cowboy.attachments import Attachment
 from corral.cowboy.runner.acp.questions.approvals import Permission, parse_decision
 from corral.cowboy.runner.acp.questions.forms import Form
 from corral.cowboy.runner.outcome import with_attachments
@@ -15,6 +17,7 @@ from corral.cowboy.runner.tasks import report_errors
 
 PERMISSIONS_PENDING_MAX = 1024
 WITHDRAWN = "The agent withdrew its request before your answer."
+SKIPPED = "The question was skipped."
 FILE_REFUSED = (
     "A file cannot answer this question, so the agent did not get your message. Nor can a voice "
     "note. Type your answer, and send the file afterwards."
@@ -36,6 +39,7 @@ class Question:
     late: bool = False  # no prompt waits for the answer
     reporter: asyncio.Task[None] | None = None
     asker: bytes | None = None  # the only sender who may answer
+    files: Sequence[Attachment] = ()  # of the explanation
 
     @property
     def approval_id(self) -> str:
@@ -59,6 +63,13 @@ class Questions:
     def find_next(self) -> Permission | Form | None:
         return next((one for one in self.pending if not one.allowed.done()), None)
 
+    @property
+    def blocks_agent(self) -> bool:
+        return any(not (one.allowed.done() or is_async(one)) for one in self.pending)
+
+    def list_async(self) -> list[Form]:
+        return [one for one in self.pending if is_async(one) and not one.allowed.done()]
+
     async def wait_for_answer(self, request: Permission | Form) -> None:
         self.pending.append(request)
         self._on_request()
@@ -67,10 +78,10 @@ class Questions:
         finally:
             self.pending.remove(request)
 
-    def cancel_pending(self) -> None:
+    def cancel_pending(self, *, keep_async: bool = False) -> None:
         """Respond `cancelled` to every open request, as ACP requires after a cancel."""
         for request in self.pending:
-            if not request.allowed.done():
+            if not (request.allowed.done() or (keep_async and is_async(request))):
                 request.allowed.set_result(False)
 
     def open(
@@ -105,6 +116,10 @@ class Questions:
             delay_s = min(delay_s * 2, WITHDRAWAL_REPEAT_MAX_S)
 
 
+def is_async(request: Permission | Form) -> TypeGuard[Form]:
+    return isinstance(request, Form) and request.is_async
+
+
 def apply_answer(pending: Permission | Form, request: PrepareRequest, agent: str) -> str | None:
     """Apply an answer, or return the sentence that says why not. Only a denial can carry files."""
     if not request.attachments:
@@ -120,6 +135,8 @@ def show_question(plan: AcpPlan, question: Question, preface: str = "") -> RunRe
     """Return an `input_required` result, or `reply_too_large`, which has no `approval`."""
     left_s = question.expires_at_s - mono_s()
     text, attached = question.permission.describe(left_s, "" if preface else question.explanation)
+    if not preface:
+        attached += question.files
     reply = (preface + text).encode(errors="replace")
     result = RunResult(RunOutcome.INPUT_REQUIRED, reply, "", went=True)
     result = replace(result, approval=question.approval_id, expires_at_ms=question.expires_at_ms)

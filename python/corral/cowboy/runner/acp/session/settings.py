@@ -82,7 +82,7 @@ class SessionSettings:
 
     async def enforce_mode(self) -> None:
         """Leave a mode that the agent has entered by itself, if it is not permitted."""
-        if self._base_mode and not self._is_permitted(MODE, self.selectors[MODE].current):
+        if self._base_mode and not self.is_permitted(MODE, self.selectors[MODE].current):
             await self._select(MODE, self._choices.get(MODE) or self._base_mode)
 
     async def enforce_locks(self) -> str:
@@ -91,7 +91,7 @@ class SessionSettings:
         if not mode or is_as_strict(self.selectors[MODE].current, mode):
             return ""
         offered = any(choice.value == mode for choice in self.selectors[MODE].choices)
-        if not (offered and self._is_permitted(MODE, mode)):
+        if not (offered and self.is_permitted(MODE, mode)):
             self.locks.drop(mode)
             return ""
         await self._select(MODE, mode)
@@ -109,7 +109,7 @@ class SessionSettings:
         self._choices |= {category: value, "initial_mode": self._base_mode}
         self._channel.write_record("choices", self._choices, flush=True)
 
-    def _is_permitted(self, category: str, value: str) -> bool:
+    def is_permitted(self, category: str, value: str) -> bool:
         """A mode decides what the agent asks about, so only the operator's modes are permitted."""
         return category != MODE or value in (self._base_mode, *self._plan.modes)
 
@@ -120,7 +120,7 @@ class SessionSettings:
         self.selectors.apply(response)
 
     async def _try_select(self, category: str, value: str) -> bool:
-        if not self._is_permitted(category, value):
+        if not self.is_permitted(category, value):
             return False
         try:
             await self._select(category, value)
@@ -133,7 +133,7 @@ class SessionSettings:
         selector = self.selectors[category]
         if not selector.choices:
             return f"This agent offers no choice of {category}."
-        permitted = [c for c in selector.choices if self._is_permitted(category, c.value)]
+        permitted = [c for c in selector.choices if self.is_permitted(category, c.value)]
         choice = find_choice(permitted, argument)
         if choice and category == MODE and (objection := self.find_objection(choice.value)):
             return objection
@@ -174,7 +174,7 @@ class SessionSettings:
                 continue
             if category == MODE and self.find_objection(selector.current):
                 continue  # the next turn returns to the locked mode
-            if self._is_permitted(category, selector.current):
+            if self.is_permitted(category, selector.current):
                 if category == MODE:
                     self.locks.lift(selector.current)
                 self._record_choice(category, selector.current)

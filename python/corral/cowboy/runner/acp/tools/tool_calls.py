@@ -28,7 +28,14 @@ DIFF_LINE_PAIRS_MAX = 25_000_000  # unused; earlier releases export it
 SUMMARY_MAX_CHARS = 80
 FIRST_TITLE = "first_title"  # a key that the runner adds: later updates replace a call's title
 
-_ACTIONS = ("deleted", "overwritten", "moved", "changed", "created", "read")  # in the list's order
+_VERBS = {  # by action, in the list's order
+    "deleted": "delete",
+    "overwritten": "overwrite",
+    "moved": "move",
+    "changed": "change",
+    "created": "create",
+    "read": "read",
+}
 _ACTION_OF_KIND = {"delete": "deleted", "move": "moved", "edit": "changed", "read": "read"}
 _WRITES_WHOLE_FILE = re.compile(r"writ(e|ing)\b", re.IGNORECASE)
 
@@ -110,7 +117,11 @@ def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileCh
     for diff in diffs:  # some agents send one for each hunk
         action = _find_action(tool_call, diff, cwd)
         change = changes.setdefault(diff["path"], FileChange(action, diff["path"]))
-        change.diff += compare(str(diff.get("oldText") or ""), str(diff.get("newText") or ""))
+        old = str(diff.get("oldText") or "")
+        lines = compare(old, str(diff.get("newText") or ""))
+        if not _is_whole_file(old, diff["path"], cwd):  # the numbers would count from the passage
+            lines = ["@@" if line.startswith("@@") else line for line in lines]
+        change.diff += lines
     moves: dict[str, str] = {}  # ACP's diffs cannot express them
     for vendor in VENDORS:
         moves |= vendor.find_moves(tool_call)
@@ -124,7 +135,7 @@ def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileCh
         for path in locations:
             if path not in moves:
                 changes.setdefault(path, FileChange(action, path))
-    return sorted(changes.values(), key=lambda change: _ACTIONS.index(change.action))
+    return sorted(changes.values(), key=lambda change: list(_VERBS).index(change.action))
 
 
 def _find_action(tool_call: Mapping[str, Any], diff: Mapping[str, Any], cwd: Path | None) -> str:
@@ -144,10 +155,10 @@ def _format_change(change: FileChange, cwd: Path | None) -> str:
     if change.source:
         source = format_code(_name_file(change.source, cwd))
         is_move = change.action == "moved"
-        text = f"{source} to {text}" if is_move else f"{text} by {source}, which is **moved**"
+        text = f"{source} to {text}" if is_move else f"{text} by **moving** {source}"
     counts = [(sign, sum(line[0] == sign for line in change.diff)) for sign in "+-"]
     sizes = " ".join(f"{sign}{count}" for sign, count in counts if count)
-    return f"- **{change.action}** {text}" + (f" ({sizes})" if sizes else "")
+    return f"- **would {_VERBS[change.action]}** {text}" + (f" ({sizes})" if sizes else "")
 
 
 def _name_file(path: str, cwd: Path | None) -> str:
@@ -164,6 +175,13 @@ def _find_link_target(path: str, cwd: Path | None) -> str:
     root = Path(os.path.realpath(cwd))
     real = os.path.realpath(cwd / path)
     return "" if Path(real) == root / _name_file(path, cwd) else _name_file(real, root)
+
+
+def _is_whole_file(passage: str, path: str, cwd: Path | None) -> bool:
+    try:
+        return ((cwd or Path("/")) / path).stat().st_size == len(passage.encode())
+    except (OSError, ValueError):
+        return False
 
 
 def _exists(path: str, cwd: Path | None) -> bool:
