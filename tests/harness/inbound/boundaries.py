@@ -101,6 +101,7 @@ ACP = (
 # The points of choosing a project; see tests/crash/test_project_kills.py.
 PROJECTS = ("runner.acp.cloning", "runner.acp.cloned", "runner.acp.project.chosen")
 HANDED_OVER = "runner.acp.handed_over"
+UPLOADING = "runner.acp.uploading"
 # The points of transcription; see tests/contract/cowboy/test_voice.py.
 VOICE = ("runner.audio.transcribed",)
 
@@ -114,7 +115,7 @@ LATE = (
     "cowboy.late.committed",
     "cowboy.post.received",
 )
-ELSEWHERE = frozenset((*LIVE_SESSION, *ACP, *PROJECTS, HANDED_OVER, *VOICE, *LATE))
+ELSEWHERE = frozenset((*LIVE_SESSION, *ACP, *PROJECTS, HANDED_OVER, UPLOADING, *VOICE, *LATE))
 
 
 def owner(point: str) -> str:

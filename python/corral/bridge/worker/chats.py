@@ -19,7 +19,7 @@ async def describe_chat(job: Job, homeserver: Homeserver, lineage: str = "") -> 
     """If the homeserver does not say, the room is a group and the sender is no admin."""
     key = ContextKey.parse(job.context_key or job.room_id)
     if key.branch == job.job_id and not job.task_id:  # an isolated run shares nothing with its room
-        return Chat(unprompted=not job.has_event)
+        return Chat(unprompted=not job.has_event, one_off=not job.has_event)
     place = hex_id("corral.bridge.place/1", job.ghost, str(key._replace(branch="")))
     # A webhook's text is not its approver's.
     group, admin = job.has_event or job.rules.acts_for_owner, False

@@ -24,6 +24,7 @@ class Chat:
     unprompted: bool = False  # a schedule or webhook sent the message
     retry: bool = False  # an earlier attempt at the message may have done part of its work
     lineage: str = ""
+    one_off: bool = False  # no later request will continue the conversation
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -38,7 +39,8 @@ def from_json(value: object) -> Chat:
     """Read a parsed object. Unknown keys and invalid values are ignored."""
     if not isinstance(value, dict):
         return Chat()
-    flags = {name: value.get(name) is True for name in ("group", "admin", "unprompted", "retry")}
+    names = ("group", "admin", "unprompted", "retry", "one_off")
+    flags = {name: value.get(name) is True for name in names}
     return Chat(_read_id(value.get("place")), lineage=_read_id(value.get("lineage")), **flags)
 
 

@@ -6,8 +6,8 @@ import mimetypes
 import os
 import re
 import shutil
-from collections.abc import Iterable
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,18 @@ from corral.cowboy.runner.audio import is_audio
 from corral.cowboy.runner.plan import session_uuid
 
 NAME_MAX_BYTES = 200
+RETENTION_S = 7 * 86_400  # of uploads, lists of tool calls, and a one-off conversation's records
+DRAFT = "new"  # the suffix of a file that is being written
+_SESSION_RECORDS = ("session", "choices", "usage", "files", "unanswered", "interrupted")
+_OTHER_RECORDS = (
+    "project",
+    "lineage",
+    "clone-description",
+    "locks",
+    "uploads",
+    "schedules",
+    "schedule-context",
+)
 _SUFFIXES = {"data": ".json", "url": ".url"}
 
 
@@ -56,10 +68,24 @@ class Channel:
 
     def clear_session(self) -> None:
         """Durably forget the session, and then its records."""
-        for suffix in (".session", ".choices", ".usage", ".files", ".unanswered"):
-            self._session_file.with_suffix(suffix).unlink(missing_ok=True)
+        self.remove_records(*_SESSION_RECORDS)
         with contextlib.suppress(FileNotFoundError):
             _flush(self._session_file.parent)
+
+    def remove_records(self, *names: str) -> None:
+        for name in names:
+            self._session_file.with_suffix(f".{name}").unlink(missing_ok=True)
+
+    def remove_all_records(self) -> None:
+        """Remove them by name: an agent without a sandbox can write beside them."""
+        self.remove_records(*_SESSION_RECORDS, *_OTHER_RECORDS)
+
+    def write_draft(self, data: bytes) -> Path:
+        """Write and flush a file that the caller moves into place at once."""
+        draft = self._session_file.with_suffix(f".{DRAFT}")
+        draft.write_bytes(data)
+        _flush(draft)
+        return draft
 
     def has_record(self, name: str) -> bool:
         return os.path.lexists(self._session_file.with_suffix(f".{name}"))
@@ -128,15 +154,20 @@ def write_attachments(directory: Path, attachments: Iterable[Attachment]) -> lis
     _make_private(directory)
     paths = []
     for attachment in attachments:
-        name = _file_name(attachment)
-        path, number = directory / name, 1
-        while os.path.lexists(path):
-            number += 1
-            path = directory / f"{number}-{name}"
+        proposed = (directory / name for name in propose_names(attachment))
+        path = next(one for one in proposed if not os.path.lexists(one))
         with path.open("xb") as file:  # never through a link that the agent has just made
             file.write(attachment.body)
         paths.append(path)
     return paths
+
+
+def propose_names(attachment: Attachment) -> Iterator[str]:
+    """Yield a safe form of the attachment's name, and then numbered ones without end."""
+    name = _file_name(attachment)
+    yield name
+    for number in count(2):
+        yield f"{number}-{name}"
 
 
 def write_durably(path: Path, data: bytes) -> None:
@@ -181,7 +212,7 @@ def _make_private(directory: Path) -> None:
 
 
 def _replace(path: Path, data: bytes, *, flush: bool) -> None:
-    temporary = path.with_suffix(".new")
+    temporary = path.with_suffix(f".{DRAFT}")
     temporary.write_bytes(data)
     if flush:
         _flush(temporary)

@@ -119,10 +119,11 @@ class Starter:
             pool.withdraw(turn)
 
     def send_late_output(self, send: Callable[[RunnerEvent], None]) -> None:
-        """Start sending the ACP agents' output between turns, and close orphaned questions."""
+        """Start sending ACP agents' late output and expiring files. Close orphaned questions."""
         for pool in self._pools.values():
             pool.spool.start(send)
             pool.unanswered.recover()
+            pool.start_sweeping()
 
     def forget_late_output(self, turn: str) -> None:
         if pool := self._pools.get(source_of(turn)):

@@ -3,7 +3,7 @@
 import base64
 import contextlib
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from corral.cowboy.attachments import Attachment
@@ -36,8 +36,12 @@ def prompt_blocks(
     directory: Path,
     voice: VoicePlan = _DEFAULT_VOICE,
     text: bytes | None = None,
+    store: Callable[[Attachment], Path] | None = None,
 ) -> list[dict[str, object]]:
-    """Build the prompt, from `text` if given. Files also go to `directory`. Raises `OSError`."""
+    """Build the prompt, from `text` if given. Raises `OSError`.
+
+    Files also go to `directory`, through `store` if given.
+    """
     text = request.prompt if text is None else text
     texts = [text.decode(errors="replace"), _RESUMED if request.resumed else ""]
     chat = request.origin
@@ -52,7 +56,7 @@ def prompt_blocks(
             # Not a resource link: agents open those, `file:` URLs included, without asking.
             blocks.append({"type": "text", "text": f"Attached link: {attachment.body.decode()}"})
         else:
-            (path,) = write_attachments(directory, [attachment])
+            path = store(attachment) if store else write_attachments(directory, [attachment])[0]
             is_heard = voice.command is None and audio.is_audio(attachment)
             if is_heard and not _find_audio_problem(attachment, capabilities, voice):
                 data = base64.b64encode(attachment.body).decode()

@@ -31,7 +31,7 @@ from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.chat_commands import USAGE
-from corral.cowboy.runner.directories import Channel, remove_tree
+from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunOutcome
 from corral.cowboy.runner.spool import Spool
@@ -250,8 +250,7 @@ class Conversation:
         self.late.close(stopped_because)
         self.report_activity()
         self.schedules.close()
-        remove_tree(self.workplace.attachments)
-        self.workplace.channel.remove_if_empty()
+        self.workplace.uploads.remove_empty_directories()
 
     # ------------------------------------------------------------ requests to the agent
 
@@ -279,6 +278,8 @@ class Conversation:
         prompt = self.current
         if prompt.is_running and self.closing is None:
             self.late.end_prompt(prompt.transcript)
+        was_aborted = prompt.is_cancelled or (prompt.result == "cancelled" and not prompt.denied)
+        self.work.end_prompt(finished=isinstance(prompt.result, str) and not was_aborted)
         prompt.mark_ended()
         self.report_activity()
         question = self.question
@@ -349,6 +350,7 @@ class Conversation:
             return "cancelled"
         self.late.flush()
         self.late.begin_prompt(request.sender)
+        self.work.begin_prompt(self.workplace.interruptions)
         if self._plan.schedule_tool:
             prompt.schedule_context = request.schedule_context or prompt.schedule_context
             self.schedules.open(prompt.schedule_context)

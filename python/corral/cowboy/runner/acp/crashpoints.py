@@ -13,3 +13,4 @@ CLONING = register("runner.acp.cloning", "a clone has its temporary name, and no
 CLONED = register("runner.acp.cloned", "the checkout is complete; the choice is not stored")
 HANDED_OVER = register("runner.acp.handed_over", "a clone has a new holder, who was not told")
 PROJECT_CHOSEN = register("runner.acp.project.chosen", "a project is stored; no result is held")
+UPLOADING = register("runner.acp.uploading", "an upload is recorded, but not in its folder")

@@ -20,6 +20,7 @@ from corral.cowboy.runner.acp.questions.unanswered import (
     Record,
     Unanswered,
 )
+from corral.cowboy.runner.acp.retention import Retention
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
@@ -34,6 +35,7 @@ from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.tasks import report_errors
 
 BACKGROUND_SCAN_S = 2.0
+SWEEP_INTERVAL_S = 3600.0
 REPLACED = "a new conversation has taken over its clone"
 
 _log = logs.get("cowboy.runner")
@@ -67,6 +69,19 @@ class Pool:
         directory = channels / f"checkouts-{agent}" / source
         self._checkouts = Checkouts(plan, directory, launcher, self._is_busy, self._vacate)
         self._projects = Projects(plan, self._checkouts, agent)
+        self._retention = Retention(agent, source, channels, self._has_process, self._has_work)
+        self._sweeper: asyncio.Task[None] | None = None
+
+    def start_sweeping(self) -> None:
+        """Delete expired files now, and at intervals until `close`."""
+
+        async def sweep() -> None:
+            while True:
+                self.work.purge()
+                await self._retention.sweep()
+                await asyncio.sleep(SWEEP_INTERVAL_S)
+
+        self._sweeper = self._sweeper or report_errors(asyncio.create_task(sweep()))
 
     @property
     def leaders(self) -> set[int]:
@@ -103,6 +118,8 @@ class Pool:
         if self._is_stale_answer(request):
             return None
         channel = Channel(self._channels, request.session, self._scope)
+        if request.approval is None:
+            self._retention.register(channel, request)
         if warm := self._open.get(request.session):
             if warm.question is not None or not self._needs_new_process(warm, channel, request):
                 self._unclaimed.pop(warm).cancel()
@@ -135,6 +152,8 @@ class Pool:
             self.retire(conversation)
         else:
             self._set_timer(conversation)
+            if self._is_idle(conversation):
+                conversation.workplace.uploads.trim()
 
     def cancel(self, conversation: Conversation) -> None:
         """Close the open question and cancel its prompt. An agent that stops in time stays warm."""
@@ -175,12 +194,16 @@ class Pool:
         """Close a conversation, denying its open question. The session id stays on disk."""
         if conversation.question is not None:
             _log.info("approval_closed", approval=conversation.question.id)
-        self._open = {key: other for key, other in self._open.items() if other is not conversation}
+        session = next((key for key, other in self._open.items() if other is conversation), None)
+        if session is not None:
+            del self._open[session]
         if timer := self._unclaimed.pop(conversation, None):
             timer.cancel()
         self._closing.add(conversation)
         closing = conversation.close(stopped_because)
         closing.add_done_callback(lambda _: self._closing.discard(conversation))
+        if session is not None:
+            closing.add_done_callback(lambda _: self._retention.expire(session))
 
     async def stop(self, conversation: Conversation) -> None:
         """Retire a conversation and wait until its processes are gone."""
@@ -208,6 +231,8 @@ class Pool:
             await asyncio.wait([conversation.close() for conversation in self._closing])
 
     async def close(self) -> None:
+        if self._sweeper is not None:
+            self._sweeper.cancel()
         for conversation in list(self._open.values()):
             self.end_question(conversation, RESTARTED)
         await self.wait_for_closing()
@@ -251,10 +276,23 @@ class Pool:
             return order.clears
         return self._projects.locate(channel, request) != warm.workplace.location
 
+    def _is_idle(self, conversation: Conversation) -> bool:
+        is_waiting = conversation.question is not None or conversation.late.working
+        return conversation in self._unclaimed and not is_waiting
+
+    def _list_conversations(self, channel: Channel) -> list[Conversation]:
+        every = (*self._open.values(), *self._closing)
+        return [one for one in every if one.workplace.channel.directory == channel.directory]
+
+    def _has_process(self, channel: Channel) -> bool:
+        return bool(self._list_conversations(channel))
+
+    def _has_work(self, channel: Channel) -> bool:
+        return not all(map(self._is_idle, self._list_conversations(channel)))
+
     def _is_busy(self, directory: Path) -> bool:
-        idle = [other for other in self._list_stoppable() if not other.late.working]
         there = (one for one in self._open.values() if one.workplace.directory == directory)
-        return any(conversation not in idle for conversation in there)
+        return not all(map(self._is_idle, there))
 
     async def _vacate(self, directory: Path) -> None:
         """Stop the idle agent that works in a directory, and wait until it is gone."""

@@ -6,8 +6,10 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from corral.cowboy.runner.acp.choices import escape
+from corral.cowboy.runner.acp.output.interruptions import Interruptions
 from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.questions import unanswered
+from corral.cowboy.runner.acp.uploads import Uploads
 from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
 from corral.cowboy.runner.acp.workspaces.projects import DESCRIPTION_RECORD, Location, Projects
@@ -38,7 +40,8 @@ class Workplace:
         activity: Activity | None = None,
     ) -> None:
         self.location = location or Location("", Path(plan.working_directory or channel.directory))
-        self.attachments = channel.directory / "corral-attachments"
+        self.uploads = Uploads(channel)
+        self.interruptions = Interruptions(channel)
         self.channel = channel
         self._projects = projects
         self._holding: Holding | None = None
@@ -75,14 +78,11 @@ class Workplace:
             return None
         if self.workspace is not None:
             self.workspace.hidden = sandbox.list_hidden(Path(os.path.realpath(self.directory)))
-        attachments = self.attachments
         # The runner writes there. As a mount point, it cannot be replaced with a link.
-        if attachments.is_symlink():
-            attachments.unlink()
-        attachments.mkdir(mode=0o700, exist_ok=True)
+        self.uploads.create_directory()
         own = self.channel.directory
         launchers = [own.parent / name for vendor in VENDORS for name in vendor.launchers]
-        return Grant([self.directory, own, attachments], launchers)
+        return Grant([self.directory, own, self.uploads.directory], launchers)
 
     async def apply_order(
         self,
@@ -99,6 +99,7 @@ class Workplace:
         if order.clears:
             await room()
             self.channel.clear_session()
+            self.uploads.clear()
             on_session_end()
             transcript.add_paragraph("Started a new conversation.")
         if (projects := self._projects) is not None and order.project is not None:
@@ -141,7 +142,7 @@ class Workplace:
     def take_notes(self) -> str:
         """Return what the agent must be told before its next prompt, if anything."""
         self._clear_description()
-        notes = [unanswered.take_note(self.channel)]
+        notes = [self.interruptions.take_note(), unanswered.take_note(self.channel)]
         if self._holding is not None and self._holding.news:
             notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))
             self._holding = self._holding._replace(news="")

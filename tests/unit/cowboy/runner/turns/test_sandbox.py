@@ -70,3 +70,11 @@ async def test_nothing_runs_that_cannot_be_confined(runner, tmp_path, monkeypatc
     assert (await runner.prepare("hello")).reason == UNAVAILABLE
     await runner.start(kind="tamq", repo="shop", socket=str(tmp_path / "s"))
     assert (await runner.prepare("hello")).reason == LIVE_SESSION
+
+
+async def test_an_upload_is_in_the_next_sandbox_too(runner, work):
+    file = attachments.encode([attachments.Attachment("base64", b"hi", "a", "text/plain")])
+    for attached in (file, None):
+        await runner.start(working_directory=str(work))
+        step = "sh cat $CORRAL_CHANNEL_DIR/corral-attachments/a"
+        assert await runner.say(step, attachments=attached) == "hi"

@@ -1,7 +1,8 @@
 """Keep the list of a prompt's tool calls, for the notice that it was interrupted.
 
 The list is content. It is stored under the id of the running turn, or of the turn whose question
-is open, until the daemon has committed the prompt's reply or notice.
+is open, until the daemon has committed the prompt's reply or notice. The model's version also has
+the calls that were never approved; `interruptions` stores it.
 """
 
 import asyncio
@@ -18,14 +19,16 @@ from corral.core.crashpoints import crashpoint
 from corral.core.wire.a2a import WORK_ENDING
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import crashpoints
+from corral.cowboy.runner.acp.output.interruptions import Interruptions
 from corral.cowboy.runner.acp.tools import tool_calls
-from corral.cowboy.runner.directories import write_durably
+from corral.cowboy.runner.directories import RETENTION_S, write_durably
 from corral.cowboy.shapes import as_object
 
 BATCH_S = 0.2
 CALLS_KEPT_MAX = 1024
 CALLS_SHOWN_MAX = 8  # under each heading
-RETENTION_S = 7 * 86_400  # of a list that no daemon has collected
+CALLS_TOLD_MAX = 32  # likewise, to the model
+UNAPPROVED = "Never approved"
 FINISHED, FAILED, STARTED = "Finished", "Failed", "Started, result unknown"
 
 _READ_ONLY = ("read", "search", "think", "switch_mode")
@@ -45,7 +48,7 @@ class WorkStore:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._purge()
+        self.purge()
 
     def read(self, turn: str) -> bytes:
         with contextlib.suppress(OSError):
@@ -53,7 +56,7 @@ class WorkStore:
         return b""
 
     def write(self, turn: str, text: bytes) -> None:
-        self._purge()
+        self.purge()
         try:
             write_durably(self._locate(turn), text)
         except OSError as error:
@@ -70,7 +73,7 @@ class WorkStore:
     def _locate(self, turn: str) -> Path:
         return self._directory / f"{turn}.txt"
 
-    def _purge(self) -> None:
+    def purge(self) -> None:
         """Delete expired lists, and those that a kill left half written."""
         with contextlib.suppress(OSError):
             for path in self._directory.iterdir():
@@ -86,8 +89,12 @@ class Call:
     blocked: bool = False  # its permission request is open, or was not approved
 
     @property
-    def is_listed(self) -> bool:
-        return self.approved or not (self.blocked or self.facts.get("kind") in _READ_ONLY)
+    def heading(self) -> str | None:
+        if self.approved:
+            return self.state
+        if self.blocked:
+            return UNAPPROVED
+        return None if self.facts.get("kind") in _READ_ONLY else self.state
 
     def describe(self) -> str:
         kind, title = self.facts.get("kind", ""), self.facts.get("title", "unnamed tool")
@@ -110,6 +117,22 @@ class WorkLog:
         self._store: WorkStore | None = None
         self._turn, self._stored = "", b""
         self._timer: asyncio.TimerHandle | None = None
+        self._interruptions: Interruptions | None = None  # while a prompt runs
+
+    def begin_prompt(self, interruptions: Interruptions) -> None:
+        """Store the list for the model too, until `end_prompt`."""
+        interruptions.load()
+        self._interruptions = interruptions
+
+    def end_prompt(self, *, finished: bool) -> None:
+        """Leave the list for the next prompt, unless the agent has finished this one."""
+        if self._interruptions is None:
+            return
+        if finished:
+            self._interruptions.finish()
+        else:
+            self.commit()
+        self._interruptions = None
 
     def assign(self, store: WorkStore, turn: str) -> None:
         """Store the list under this turn from now on."""
@@ -142,9 +165,9 @@ class WorkLog:
 
     def block(self, key: str, tool_call: Mapping[str, Any]) -> Call:
         """Record that a call needs permission. Nothing that the agent reports overrides that."""
-        call = self._merge(
-            key, tool_call, may_be_new=key in self._open and self._open[key].approved
-        )
+        known = self._open.get(key)
+        has_asked = known is not None and (known.approved or known.blocked)
+        call = self._merge(key, tool_call, may_be_new=has_asked)
         call.blocked = True
         self._commit_soon()
         return call
@@ -160,7 +183,10 @@ class WorkLog:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        text = self._format().encode()
+        headings = (FINISHED, FAILED, STARTED)
+        if self._interruptions is not None:
+            self._interruptions.store(self._format((*headings, UNAPPROVED), CALLS_TOLD_MAX))
+        text = self._format(headings, CALLS_SHOWN_MAX).encode()
         if self._store is not None and text != self._stored:
             self._store.write(self._turn, text)
             self._stored = text
@@ -184,14 +210,14 @@ class WorkLog:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(BATCH_S, self.commit)
 
-    def _format(self) -> str:
+    def _format(self, headings: tuple[str, ...], calls_max: int) -> str:
         sentences = []
-        for state in (FINISHED, FAILED, STARTED):
-            calls = [call for call in self._calls if call.state == state and call.is_listed]
+        for state in headings:
+            calls = [call for call in self._calls if call.heading == state]
             if state == STARTED:  # calls that are only announced must not hide an approved one
                 calls.sort(key=lambda call: call.approved)
             newest_first = list(dict.fromkeys(call.describe() for call in reversed(calls)))
-            shown = newest_first[:CALLS_SHOWN_MAX][::-1]
+            shown = newest_first[:calls_max][::-1]
             if hidden := len(newest_first) - len(shown):
                 shown.append(f"and {hidden} more")
             if shown:

@@ -101,8 +101,10 @@ class Session:
     def _build_blocks(self, request: PrepareRequest, text: bytes) -> list[dict[str, object]]:
         text = self.commands.escape_sentence(text, self._connection.vendor.name)
         accepted = self._connection.read_capabilities("promptCapabilities")
-        directory = self._workplace.attachments
-        blocks = prompt_blocks(request, accepted, directory, self._plan.voice, text)
+        uploads = self._workplace.uploads
+        blocks = prompt_blocks(
+            request, accepted, uploads.directory, self._plan.voice, text, uploads.store
+        )
         if is_slash_command(text):
             return blocks
         if note := self._workplace.take_notes():
