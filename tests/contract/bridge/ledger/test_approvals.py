@@ -42,6 +42,7 @@ async def test_a_bare_yes_does_not_approve_a_webhooks_tool(chat, tmp_path):
     question = await chat.wait_for_question()
     assert chat.agent.sends[1].context_id is None  # the payload stays out of Alice's conversation
     assert [sent.chat.unprompted for sent in chat.agent.sends] == [False, True]
+    assert [sent.chat.one_off for sent in chat.agent.sends] == [False, True]
     assert await chat.ask("yes", room=DIRECT) == "answer_unclear"
     await chat.write("no", room=DIRECT, **reply(question))
     assert await chat.outcome("webhook:ci:1") == "answered"

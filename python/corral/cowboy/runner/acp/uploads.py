@@ -55,14 +55,18 @@ class Uploads:
         known = self._read()
         upload = _Upload(wall_ms(), len(file.body), hashlib.sha256(file.body).hexdigest())
         with _open(self.directory) as folder:
-            for name in propose_names(file):
-                is_free = not os.path.lexists(self.directory / name)
-                is_repeat = name in known and known[name].digest == upload.digest
-                if is_free or (is_repeat and _is_unchanged(folder, name, upload)):
-                    break
+
+            def is_free(name: str) -> bool:
+                return not os.path.lexists(self.directory / name)
+
+            def is_repeat(name: str) -> bool:
+                was_same = name in known and known[name].digest == upload.digest
+                return was_same and _is_unchanged(folder, name, upload)
+
+            name = next(one for one in propose_names(file) if is_free(one) or is_repeat(one))
             known.pop(name, None)
             self._write(known | {name: upload})
-            if is_free:
+            if is_free(name):
                 draft = self._channel.write_draft(file.body)
                 crashpoint(crashpoints.UPLOADING)
                 os.rename(draft, name, dst_dir_fd=folder)
