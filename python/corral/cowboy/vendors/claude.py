@@ -44,7 +44,7 @@ class Claude(Vendor):
         self.marks_own_cycles = name == NAME
         self.reports_cost_after_cancel = name == NAME
         if self.version and name.endswith(f"/{self.program}"):
-            if self.version <= (0, 49):
+            if self.version <= (0, 52):
                 self.resets_cost = True
             elif self.version >= (0, 101):
                 self.resets_cost = False
