@@ -16,7 +16,7 @@ from corral.cowboy.runner.acp.questions import approvals, memory
 from corral.cowboy.runner.acp.questions.approvals import Permission
 from corral.cowboy.runner.acp.questions.forms import Form
 from corral.cowboy.runner.acp.questions.open_questions import Questions
-from corral.cowboy.runner.acp.questions.plan_modes import PlanModes, changes_mode
+from corral.cowboy.runner.acp.session.plan_modes import PlanModes, changes_mode
 from corral.cowboy.runner.acp.session.settings import SessionSettings
 from corral.cowboy.runner.chat_commands import MODE
 from corral.cowboy.shapes import as_object

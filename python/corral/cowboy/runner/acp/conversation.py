@@ -23,9 +23,9 @@ from corral.cowboy.runner.acp.prompt import Prompt, State
 from corral.cowboy.runner.acp.questions.approvals import Permission
 from corral.cowboy.runner.acp.questions.forms import Form
 from corral.cowboy.runner.acp.questions.open_questions import Question, Questions, is_async
-from corral.cowboy.runner.acp.questions.plan_modes import PlanModes
 from corral.cowboy.runner.acp.session import usage
 from corral.cowboy.runner.acp.session.live_session import Session
+from corral.cowboy.runner.acp.session.plan_modes import PlanModes
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
