@@ -70,8 +70,8 @@ with subtest("the choice survives a restart"):
 with subtest("the agent commits and pushes, and the owner can still use the repository"):
     for project, path in (("team", "/srv/team"), ("bare", BARE), ("plain", "/srv/plain")):
         run_in(project, f"{COMMIT} && git push -q origin HEAD")
-        log = f"cd {path} && git fsck && git log -1 --branches=corral --format='%s, %an %ae'"
-        commit = machine.succeed(as_user("ann", log))
+        show = f"cd {path} && git fsck && git log -1 --branches=corral --format='%s, %an %ae'"
+        commit = machine.succeed(as_user("ann", show))
         assert commit == "Update, Agent scout scout@machine\n", commit
     for path in ("/srv/team", "/srv/plain"):
         machine.succeed(as_user("ann", f"cd {path} && {COMMIT_MANY}"))
