@@ -146,7 +146,10 @@ in
       type = types.listOf (types.either types.path types.package);
       default = [ ];
       example = lib.literalExpression "[ pkgs.git pkgs.my-agent ]";
-      description = "Packages on the `PATH` of runs, in addition to bash and coreutils.";
+      description = ''
+        Packages on the `PATH` of runs, also in a login shell. They come before bash, coreutils and
+        the packages of the agent's user and of the system.
+      '';
     };
   };
 }

@@ -69,7 +69,14 @@ let
   certificates = "/etc/ssl/certs/ca-certificates.crt";
 
   runDefaults = options: {
+    # A login shell would have these programs. They come last, after NixOS's defaults for a unit.
+    path = lib.mkOrder 2000 [
+      "/etc/profiles/per-user/${options.user}"
+      "/run/current-system/sw"
+    ];
     environment = defaults {
+      # Otherwise /etc/profile replaces PATH in a login shell, which Codex uses for each command.
+      __NIXOS_SET_ENVIRONMENT_DONE = "1";
       NODE_EXTRA_CA_CERTS = certificates;
       SHELL = "${pkgs.bash}/bin/bash";
       SSL_CERT_FILE = certificates;

@@ -91,6 +91,13 @@ in
   imports = [ ./nginx.nix ];
 
   config = lib.mkMerge [
+    {
+      # Debian's profile always replaces PATH. NixOS's does so only once.
+      environment.etc.profile.text = ''
+        [ -n "$__NIXOS_SET_ENVIRONMENT_DONE" ] || PATH=/run/current-system/sw/bin:/usr/sbin:/usr/bin
+      '';
+    }
+
     (lib.mkIf postgresql.enable {
       users.users.postgres = {
         isSystemUser = true;

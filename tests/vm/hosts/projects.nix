@@ -3,6 +3,7 @@
 {
   services.cowboy = {
     enable = true;
+    agents.scout.path = [ (pkgs.writeShellScriptBin "own-tool" "echo found") ];
     agents.scout.credentials.git-token = "/etc/git-token";
     agents.scout.sources.a2a.runner = {
       kind = "acp";

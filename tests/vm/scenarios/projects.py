@@ -62,6 +62,10 @@ with subtest("git finds the token for the remote, and a reply does not show it")
     reply = run_in("shop", "echo url=$(git remote get-url origin) | git credential fill")
     assert "password=[redacted]" in reply, reply
 
+with subtest("a login shell finds the agent's tools, and the system's"):
+    machine.fail("command -v own-tool")
+    run_in("shop", "bash -lc 'own-tool && git --version && command -v corral-vm'")
+
 with subtest("the choice survives a restart"):
     machine.succeed(f"systemctl restart {RUNNER}")
     reply = say("!project")
