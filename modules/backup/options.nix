@@ -7,6 +7,7 @@ let
   optionTypes = import ../common/option-types.nix { inherit lib; };
   bridge = import ../bridge/derived.nix { inherit lib config; };
   gateway = import ../gateway/derived.nix { inherit lib config; };
+  synapse = import ../common/synapse.nix { inherit lib config; };
 
   ofCowboy = [
     "/var/lib/cowboy"
@@ -15,15 +16,11 @@ let
   ++ optional (!lib.hasPrefix "/var/lib/cowboy/" cowboy.secrets.directory) cowboy.secrets.directory
   ++ optional (cowboy.redis.external.url == null) "/var/lib/redis-cowboy";
 
-  inherit (services.matrix-synapse) dataDir;
-  media = services.matrix-synapse.settings.media_store_path;
-  ofSynapse = [ dataDir ] ++ optional (!lib.hasPrefix "${dataDir}/" media) media;
-
   ofBridge = [
     bridge.state
   ]
   ++ optional services.postgresql.enable services.postgresql.dataDir
-  ++ lib.optionals services.matrix-synapse.enable ofSynapse;
+  ++ lib.optionals services.matrix-synapse.enable synapse.directories;
 in
 {
   options.services.corral = {

@@ -1,8 +1,9 @@
-# The address and database of this host's Synapse, from its module's options.
+# The address, database and directories of this host's Synapse, from its module's options.
 { lib, config }:
 let
-  inherit (config.services.matrix-synapse) settings;
+  inherit (config.services.matrix-synapse) dataDir settings;
   inherit (settings.database) args;
+  media = settings.media_store_path;
 
   servesClients =
     listener:
@@ -35,6 +36,8 @@ rec {
   listener = lib.findFirst servesClients null settings.listeners or [ ];
   url =
     if settings ? listeners then lib.mapNullable listenerUrl listener else "http://127.0.0.1:8008";
+
+  directories = [ dataDir ] ++ lib.optional (!lib.hasPrefix "${dataDir}/" media) media;
 
   usesSqlite = settings.database.name == "sqlite3";
   hasLocalDatabase =

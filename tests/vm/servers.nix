@@ -105,6 +105,7 @@ in
         home = "/var/lib/postgresql";
       };
       users.groups.postgres = { };
+      services.postgresql.dataDir = cluster;
 
       systemd.targets.postgresql = {
         description = "PostgreSQL";
@@ -183,6 +184,7 @@ in
         isSystemUser = true;
         group = "matrix-synapse";
         home = state;
+        createHome = true;
       };
       users.groups.matrix-synapse = { };
 
@@ -219,8 +221,6 @@ in
           ExecStart = "${lib.getExe pkgs.matrix-synapse} ${configArguments}";
           User = "matrix-synapse";
           Group = "matrix-synapse";
-          StateDirectory = "matrix-synapse";
-          StateDirectoryMode = "0700";
           WorkingDirectory = state;
           RuntimeDirectory = "matrix-synapse";
           RuntimeDirectoryPreserve = true;

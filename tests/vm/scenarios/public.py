@@ -123,7 +123,8 @@ with subtest("a scheduled backup, with an upload that is larger than nginx's def
 
 with subtest("the host loses all of its state, boots empty, and is restored"):
     server.succeed(f"systemctl stop {TRIGGERS} {' '.join(SERVICES)}", timeout=300)
-    server.succeed(f"rm -r {STATE}")
+    # The directories are empty and belong to root, as impermanence creates them.
+    server.succeed(f"set -- {STATE}; rm -r $@; mkdir -m 0755 $@")
     server.shutdown()
     server.start()
     server.wait_for_unit("corral-users.service")
