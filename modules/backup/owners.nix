@@ -17,7 +17,7 @@ let
       ${builtins.readFile ./owners.sh}'';
     serviceConfig = import ../common/hardening.nix // {
       Type = "oneshot";
-      TimeoutStartSec = "90s";
+      TimeoutStartSec = lib.mkDefault "5min";
       CapabilityBoundingSet = [
         "CAP_CHOWN"
         "CAP_DAC_READ_SEARCH"

@@ -20,6 +20,7 @@ in
       script = "exec corral check-host";
       serviceConfig = import ../common/strict.nix // {
         Type = "oneshot";
+        TimeoutStartSec = lib.mkDefault "5min";
         # Without the bridge's database nobody can be told. The missing heartbeat shows that.
         SuccessExitStatus = 69;
         RestrictAddressFamilies = [

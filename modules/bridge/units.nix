@@ -113,6 +113,7 @@ in
         );
         serviceConfig = hardening // {
           Type = "oneshot";
+          TimeoutStartSec = lib.mkDefault "5min";
           RemainAfterExit = true;
           User = user;
           # Only this group can read the file.

@@ -8,7 +8,7 @@
 }:
 let
   create = pkgs.writeShellScript "corral-create-database" ''
-    exec psql --no-psqlrc --dbname=postgres --set=ON_ERROR_STOP=1 \
+    exec timeout 300 psql --no-psqlrc --dbname=postgres --set=ON_ERROR_STOP=1 \
       --set=name=${lib.escapeShellArg name} \
       --set=owner=${lib.escapeShellArg owner} <${./database.sql}
   '';
@@ -18,6 +18,10 @@ in
     enable = true;
     ensureUsers = [ { name = owner; } ];
   };
-  # Every application of the cluster requires this unit, so "-" keeps a failure from failing it.
-  systemd.services.postgresql-setup.serviceConfig.ExecStartPost = order [ "-${create}" ];
+  systemd.services.postgresql-setup.serviceConfig = {
+    # Every application of the cluster requires this unit, so "-" keeps a failure from failing it.
+    ExecStartPost = order [ "-${create}" ];
+    # A switch waits for it, and nixpkgs sets no limit. It may run the operator's initial script.
+    TimeoutStartSec = lib.mkOptionDefault "1h";
+  };
 }

@@ -137,6 +137,7 @@ in
           # The kernel's random numbers are below /proc/sys.
           serviceConfig = removeAttrs hardening [ "ProcSubset" ] // {
             Type = "oneshot";
+            TimeoutStartSec = lib.mkDefault "5min";
             RemainAfterExit = true;
             User = user;
             Group = user;

@@ -54,6 +54,7 @@ in
       preStop = builtins.readFile ./down.sh;
       serviceConfig = {
         Type = "oneshot";
+        TimeoutStartSec = lib.mkDefault "5min";
         RemainAfterExit = true;
         # Other units must see the mount at /run/netns, so this unit has no file system sandbox.
         PrivateMounts = false;

@@ -79,6 +79,7 @@ in
       };
       serviceConfig = import ../common/strict.nix // {
         Type = "oneshot";
+        TimeoutStartSec = lib.mkDefault "5min";
         RemainAfterExit = true;
         Restart = "on-failure";
         RestartSec = "30s";

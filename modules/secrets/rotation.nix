@@ -29,6 +29,7 @@ in
       script = builtins.readFile ./rotation.sh;
       serviceConfig = import ../common/strict.nix // {
         Type = "oneshot";
+        TimeoutStartSec = lib.mkDefault "5min";
         CapabilityBoundingSet = [ "CAP_DAC_READ_SEARCH" ];
         PrivateNetwork = true;
         ProtectHome = "read-only";

@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Generates missing Redis passwords, and writes the ACL file and the operator's environment. With
 # RESTART set, it instead restarts that unit until the ACL matches the passwords and the dependent
-# units run again. No secret appears in an argument. Runs after read-secret.sh, in the same shell.
+# units run again, and exits with 75 if a restart fails. No secret appears in an argument. Runs
+# after read-secret.sh, in the same shell.
 #
 # SECRETS: a file with one "credential path origin" per line; origin is "made" or "given". ACL: the
 # ACL with @credential@ in place of each hash. HELD: records the units to start again.
@@ -88,44 +89,62 @@ read_all() {
   done <"$SECRETS"
 }
 
-# Succeeds if the ACL matches the passwords and no unit is waiting to start.
-settled() {
-  local acl
-  read_all && acl=$(joined_acl) && [ "$acl" = "$(<"$ACL_FILE")" ] && [ ! -e "$HELD" ]
-}
+# In a subshell, because a malformed password exits.
+is_acl_current() (
+  read_all && acl=$(joined_acl) && [ "$acl" = "$(<"$ACL_FILE")" ]
+)
+
+read_property() { systemctl show "--property=$1" --value "$2"; }
 
 # If the restart fails, systemd leaves the dependent units stopped. Record the running ones, to
-# start them later.
+# start them later. If a switch or a boot has failed to start them already, record the enabled ones.
 note_holders() {
-  local unit
-  for unit in $(systemctl show --property=RequiredBy --value "$RESTART"); do
-    case $(systemctl show --property=ActiveState --value "$unit") in
-      active | activating | reloading) printf '%s\n' "$unit" ;;
-    esac
+  local unit state=
+  [ -e "$HELD" ] || state=$(read_property ActiveState "$RESTART")
+  for unit in $(read_property RequiredBy "$RESTART"); do
+    if [[ $(read_property ActiveState "$unit") =~ ^(active|activating|reloading)$ ]]; then
+      printf '%s\n' "$unit"
+    elif [[ $state =~ ^(failed|activating)$ && $(read_property WantedBy "$unit") ]]; then
+      printf '%s\n' "$unit"
+    fi
   done >>"$HELD"
 }
 
-restart() {
-  local units
-  note_holders
-  systemctl restart "$RESTART" || return
-  mapfile -t units < <(sort -u "$HELD")
-  if [ ${#units[@]} != 0 ]; then
-    systemctl --no-block start "${units[@]}" || return
+# Starts the recorded units, except those that a switch has removed since.
+start_holders() {
+  local unit required units=()
+  required=$(read_property RequiredBy "$RESTART") || return
+  while read -r unit; do
+    if [[ " $required " == *" $unit "* ]]; then
+      units+=("$unit")
+    fi
+  done < <(sort -u "$HELD")
+  [ ${#units[@]} = 0 ] || systemctl --no-block start "${units[@]}"
+}
+
+apply_passwords() {
+  local action=restart
+  if is_acl_current; then
+    action=start
   fi
-  rm "$HELD"
+  note_holders && systemctl "$action" "$RESTART" && start_holders && rm "$HELD"
 }
 
 if [ -n "${RESTART:-}" ]; then
-  while :; do
+  umask 0077
+  if [ -e "$HELD" ]; then
+    chmod u+w "$HELD" # release 0.5 left it read-only
+  fi
+  until [ ! -e "$HELD" ] && is_acl_current; do
     if [ ! -e "$HELD" ]; then
       read_all || true # one that is malformed ends this here: nothing that runs is touched
     fi
-    if (settled); then
-      exit
+    if ! apply_passwords; then
+      echo "could not apply the Redis passwords, and will retry; see journalctl -eu $RESTART" >&2
+      exit 75
     fi
-    restart || sleep "${PAUSE_S:-5}"
   done
+  exit
 fi
 
 make_missing

@@ -133,6 +133,7 @@ in
         inherit environment script;
         serviceConfig = hardening // {
           Type = "oneshot";
+          TimeoutStartSec = lib.mkDefault "5min";
           RemainAfterExit = true;
           ReadWritePaths = [
             paths.runtime
@@ -165,8 +166,12 @@ in
         inherit script;
         serviceConfig = hardening // {
           Type = "oneshot";
-          # After a kill, it resumes from the HELD file.
-          Restart = "on-abnormal";
+          TimeoutStartSec = lib.mkDefault "5min";
+          # A switch waits for one attempt. The next one resumes from the HELD file.
+          Restart = "on-failure";
+          RestartSec = "10s";
+          # A malformed password, for which nothing was stopped.
+          RestartPreventExitStatus = 1;
           RuntimeDirectory = "cowboy-rotate";
           RuntimeDirectoryPreserve = "yes";
         };

@@ -40,6 +40,11 @@ def test_every_unit_that_is_referred_to_exists(path: Path) -> None:
 
 
 @each
+def test_a_switch_cannot_wait_for_ever(path):
+    assert verify.find_unlimited(rendered(path).units) == []
+
+
+@each
 def test_every_user_and_group_is_declared(path: Path) -> None:
     host = rendered(path)
     users = {name for names in values(host, "User").values() for name in names}

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import re
+import shutil
 import stat
 import subprocess
 from collections.abc import Mapping
@@ -25,6 +26,7 @@ ACL = (
 SYSTEMCTL = """#!/bin/bash
 case $* in
   "show --property=RequiredBy"*) echo redis-cowboy.service cowboy-a.service stopped.service; exit ;;
+  "show --property=WantedBy"*) [[ $* == *stopped* ]] || echo multi-user.target; exit ;;
   "show --property=ActiveState"*stopped.service) echo inactive; exit ;;
   "show --property=ActiveState"*) cat {place}/state 2>/dev/null || echo active; exit ;;
 esac
@@ -84,7 +86,6 @@ class Place:
             "OPERATOR_TEMPLATE": f"{self.root}/operator.in",
             "BASH_ENV": str(nix.ROOT / "modules" / "common" / "read-secret.sh"),
             "HELD": f"{self.root}/run/held",
-            "PAUSE_S": "0",
         }
 
     def run(self, **more: str) -> subprocess.CompletedProcess[str]:
@@ -291,18 +292,33 @@ def test_units_stopped_by_a_failed_restart_start_with_the_next(place: Place) -> 
     place.meanwhile(
         f"if [ -e {given} ]; then mv {given} {given}.away; else mv {given}.away {given}; fi"
     )
+    assert watch(place).returncode == 75
     done = watch(place)
     assert done.returncode == 0, done.stderr
     assert place.restarts == [RESTART, RESTART, START]
     assert not place.file("run/held").exists()
 
 
-def test_a_watch_that_was_killed_goes_on(place: Place) -> None:
+@pytest.mark.suite("quick")
+def test_with_a_full_disk_each_attempt_ends_and_a_later_one_starts_the_units(place):
+    place.file("state").write_text("failed\n")  # a switch has stopped them
+    sync = place.file("bin/sync")
+    sync.symlink_to(shutil.which("false"))
+    done = watch(place)
+    assert done.returncode == 75
+    assert "journalctl -eu cowboy-secrets" in done.stderr
+    assert place.file("run/held").stat().st_mode & stat.S_IWUSR
+    sync.unlink()
+    assert watch(place).returncode == 0
+    assert place.restarts == [RESTART, RESTART, START]
+
+
+def test_after_a_kill_or_a_rollback_the_remaining_units_start(place: Place) -> None:
     place.good()
-    place.file("run/held").write_text("cowboy-a.service\n")
+    place.file("run/held").write_text("cowboy-a.service\ncowboy-removed.service\n")
     place.file("state").write_text("inactive\n")
     assert watch(place).returncode == 0
-    assert place.restarts == [RESTART, "--no-block start cowboy-a.service"]
+    assert place.restarts == ["start cowboy-secrets.service", "--no-block start cowboy-a.service"]
 
 
 def test_a_secret_replaced_during_a_restart_is_applied(place: Place) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.nix import hosts, nix
+from tests.nix import hosts, nix, verify
 
 BASE = """{
   services.corral.enable = true;
@@ -96,6 +96,18 @@ def test_only_runners_that_will_stop_are_drained(before, tmp_path, unit, line, a
     if line:
         after[unit] = {"text": f"{text}\n{line}\n"}
     assert list_drained(tmp_path, before, after, action) == drained
+
+
+@pytest.mark.suite("ci")
+def test_every_unit_that_a_switch_waits_for_has_a_timeout():
+    more = """{
+      services.corral.public = { enable = true; domain = "m.test"; users.u.passwordFile = "/p"; };
+      services.a2a-bridge.settings.operator = "@u:m.test";
+      services.tamq.users.u = { };
+      systemd.services.corral-control.serviceConfig.Type = "oneshot";
+    }"""
+    units = hosts.one(f"[ {BASE} {more} ]", "lib.mapAttrs (_: u: u.text) config.systemd.units")
+    assert verify.find_unlimited(units) == ["corral-control.service"]
 
 
 def test_the_drain_can_be_turned_off():

@@ -106,3 +106,22 @@ def dangling(rendered: Rendered) -> list[str]:
         for name in names.split()
         if name not in known and not name.startswith(("run-", "dev-", "sys-", "systemd-"))
     ]
+
+
+def find_unlimited(units: Mapping[str, str]) -> list[str]:
+    """Return Corral's units, and its database's, for which a switch could wait without a limit."""
+    found = []
+    for name, text in units.items():
+        if not name.startswith(("a2a-", "corral-", "cowboy-", "postgresql", "redis-", "tamq-")):
+            continue
+        keys = dict(re.findall(r"^([\w-]+)=(.*)$", text, re.MULTILINE))
+        has_timer = name.replace(".service", ".timer") in units
+        if has_timer and keys.get("X-RestartIfChanged") == "false" and "WantedBy" not in keys:
+            continue  # a switch never starts it
+        default = "infinity" if keys.get("Type") == "oneshot" else "90s"
+        start = keys.get("TimeoutStartSec", keys.get("TimeoutSec", default))
+        stop = keys.get("TimeoutStopSec", keys.get("TimeoutSec"))
+        # In the direct mode, a start job lasts through all automatic restarts.
+        if {start, stop} & {"0", "infinity"} or keys.get("RestartMode") == "direct":
+            found.append(name)
+    return found

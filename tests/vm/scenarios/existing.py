@@ -20,6 +20,7 @@ TAKE_PORT = (
 )
 STARTING = "MESSAGE_ID=7d4958e842da4a758f6c1cdc7b36dcc5"  # the wording differs between builds
 HOME = "/var/lib/cowboy-agents/scout"
+SECRETS = "/var/lib/cowboy/secrets"
 RUNNER_PID = "systemctl show --value -p MainPID cowboy-runner-scout"
 IS_DRAINING = "(cowboy status scout || true) | grep 'A restart is pending'"
 SYSTEM = machine.succeed("readlink -f /run/current-system").strip()
@@ -249,6 +250,24 @@ with subtest("the chat of a removed agent gets one notice"):
     wait_for_text("alice", smiths_chat, "has been removed")
     assert_answers("alice")
     assert machine.succeed(read_command("alice", smiths_chat)).count("has been removed") == 1
+
+with subtest("the secrets' disk is full: adding an agent fails, and the rollback works"):
+    machine.succeed(
+        f"cp -a {SECRETS} /run/kept; rm /run/kept/*smith*",
+        f"mount -t tmpfs -o size=1m,mode=0700 none {SECRETS}; cp -a /run/kept/. {SECRETS}",
+    )
+    machine.fail(f"cat /dev/zero >{SECRETS}/ballast")
+    status, output = machine.execute(switch_command("corral"), timeout=300)
+    assert (status, "cowboy-secrets.service" in output) == (4, True), output
+    machine.succeed(switch_command("trimmed"), timeout=400)
+    assert_answers("alice")
+
+with subtest("without a rollback, old and new agents answer once there is space"):
+    assert machine.execute(switch_command("corral"), timeout=300)[0] == 4
+    machine.succeed(f"rm {SECRETS}/ballast")
+    assert_answers("alice")
+    assert_answers("alice", "smith")
+    assert "Permission denied" not in machine.succeed("journalctl -u cowboy-rotate")
 
 with subtest("an admin deactivates an account, as the guide says"):
     machine.succeed(curl("admin", f"{ADMIN}/deactivate/@bob:localhost", {}))
