@@ -4,7 +4,11 @@
 #
 # NAMESPACE_UNIT: the unit whose restart propagates to every runner.
 set -uo pipefail
-trap 'exit 130' INT # Ctrl-C ends the switch, not only the wait
+trap 'exit 130' INT # Ctrl-C ends a switch-to-configuration that runs in the terminal
+
+# nixos-rebuild runs the switch in this unit, which Ctrl-C does not reach.
+rebuild=nixos-rebuild-switch-to-configuration
+hint=
 
 # switch-to-configuration restarts no unit for a change of these keys.
 ignored='X-Reload-Triggers|ExecReload|Description|Documentation|OnFailure|OnSuccess'
@@ -23,11 +27,15 @@ drain() { # UNIT...
   local agents=("${@#cowboy-runner-}")
   agents=("${agents[@]%.service}")
   # The running system's settings name the sockets. A failure must not prevent the restart.
-  COWBOY_CONFIG=/etc/cowboy/${agents[0]}/settings.json cowboy drain "${agents[@]}" || true
+  COWBOY_CONFIG=/etc/cowboy/${agents[0]}/settings.json \
+    cowboy drain ${hint:+"--hint=$hint"} "${agents[@]}" || true
 }
 
 case $1 in
   switch | test)
+    if systemctl --quiet is-active "$rebuild"; then
+      hint="Ctrl-C does not stop the switch. To cancel it while it waits: systemctl stop $rebuild"
+    fi
     runners=()
     for file in /etc/systemd/system/cowboy-runner-*.service; do
       unit=${file##*/}

@@ -73,7 +73,7 @@ def list_drained(folder, before, after, action="switch"):
         Path(f"{system}{folder}").mkdir(parents=True, exist_ok=True)
         for name, unit in units.items():
             Path(f"{system}{folder}/{name}.service").write_text(unit["text"])
-    stubs = 'NAMESPACE_UNIT=cowboy-ns.service; systemctl() { :; }; cowboy() { echo "${@:2}"; }\n'
+    stubs = 'NAMESPACE_UNIT=cowboy-ns.service; systemctl() { :; }; cowboy() { echo "${@:3}"; }\n'
     script = (nix.ROOT / "modules/cowboy/drain.sh").read_text()
     script = stubs + script.replace("/etc/systemd/system", str(folder))
     argv = ["bash", "-c", script, "drain", action, folder / "new"]

@@ -95,13 +95,14 @@ def strip_aof_zeros(folder: Path) -> None:
 
 @cli.command(hidden=True)
 @click.argument("agents", nargs=-1, required=True)
-def drain(agents: tuple[str, ...]) -> None:
+@click.option("--hint", default="", metavar="TEXT", help="Print this if there is a wait.")
+def drain(agents: tuple[str, ...], hint: str = "") -> None:
     """Stop new starts and wait for running turns. NixOS runs this before it restarts runners."""
     from corral.cowboy.planned_restart import drain_agents
 
     settings = settings_of_host()
     sockets = {agent: settings.control_socket(agent) for agent in agents}
-    drain_agents(sockets, lambda text: click.echo(f"cowboy: {text}", err=True))
+    drain_agents(sockets, lambda text: click.echo(f"cowboy: {text}", err=True), hint)
 
 
 @cli.command()

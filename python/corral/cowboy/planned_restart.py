@@ -70,10 +70,11 @@ class _Daemon:
         return count
 
 
-def drain_agents(sockets: Mapping[str, Path], report: Callable[[str], None]) -> None:
+def drain_agents(sockets: Mapping[str, Path], report: Callable[[str], None], hint: str = "") -> None:
     """Return when no agent has a running turn, or after `WAIT_MAX_S`. Restart their runners then.
 
-    `sockets` has each agent's control socket, which a stopped daemon has removed.
+    `sockets` has each agent's control socket, which a stopped daemon has removed. `hint` follows
+    the waiting message.
     """
     caller, deadline_s = _find_calling_session(), mono_s() + WAIT_MAX_S
     daemons = [
@@ -83,6 +84,8 @@ def drain_agents(sockets: Mapping[str, Path], report: Callable[[str], None]) -> 
     ]
     if busy := _poll_all(daemons, LEASE_S):
         report(f"waiting up to {WAIT_MAX_S // 60} minutes for the turns of {', '.join(busy)} …")
+        if hint:
+            report(hint)
     while busy and mono_s() < deadline_s:
         time.sleep(POLL_S)
         busy = _poll_all(daemons, LEASE_S)

@@ -229,6 +229,16 @@ with subtest("a switch that restarts no runner drains nothing"):
         machine.succeed(switch_command("trimmed", action), timeout=200)
     machine.fail(IS_DRAINING)
 
+with subtest("the command in the waiting message cancels the switch, and nothing restarts"):
+    rebuild = "nixos-rebuild-switch-to-configuration"
+    identify = f"{RUNNER_PID}; readlink /run/current-system"
+    before = machine.succeed(identify)
+    machine.succeed(f"systemd-run --collect --unit={rebuild} {switch_command('trimmed')}")
+    read_hint = f"journalctl -o cat -u {rebuild} | grep -o 'systemctl stop .*'"
+    machine.succeed(machine.wait_until_succeeds(read_hint, timeout=200).strip())
+    machine.wait_until_fails(IS_DRAINING, timeout=120)
+    assert machine.succeed(identify) == before
+
 with subtest("a switch that changes a runner's key or unit lets its turn finish"):
     machine.succeed(f"echo second >{GIVEN}/key")
     assert_switch_waits("corral", "old key")
