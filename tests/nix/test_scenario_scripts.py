@@ -39,9 +39,9 @@ def check_scripts(checkers, folder, scripts):
         machines = scenario.machine_files(scenario.host_file(name))
         declared = "".join(f"{machine}: Machine = Machine()\n" for machine in machines)
         (folder / f"vm_{name}.py").write_text(IMPORTS + declared + script)
-        for symbol in symtable.symtable(script, name, "exec").get_symbols():
-            if symbol.is_local() and symbol.get_name() in RESERVED:
-                findings.append(f"{name} rebinds {symbol.get_name()}")
+        symbols = symtable.symtable(script, name, "exec").get_symbols()
+        bound = {symbol.get_name() for symbol in symbols if symbol.is_local()}
+        findings += [f"{name} rebinds {reserved}" for reserved in sorted(bound & RESERVED)]
     for argv in checkers:
         done = subprocess.run(argv, cwd=folder, env={}, capture_output=True, text=True, check=False)
         if done.returncode != 0:

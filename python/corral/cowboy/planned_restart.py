@@ -70,7 +70,9 @@ class _Daemon:
         return count
 
 
-def drain_agents(sockets: Mapping[str, Path], report: Callable[[str], None], hint: str = "") -> None:
+def drain_agents(
+    sockets: Mapping[str, Path], report: Callable[[str], None], hint: str = ""
+) -> None:
     """Return when no agent has a running turn, or after `WAIT_MAX_S`. Restart their runners then.
 
     `sockets` has each agent's control socket, which a stopped daemon has removed. `hint` follows
