@@ -111,9 +111,12 @@ def dangling(rendered: Rendered) -> list[str]:
 
 def find_unlimited(units: Mapping[str, str]) -> list[str]:
     """Return Corral's units, and its database's, for which a switch could wait without a limit."""
+    prefixes = ("a2a-", "corral-", "cowboy-", "redis-", "tamq-")
+    if "a2a-bridge.service" in units:
+        prefixes += ("postgresql",)
     found = []
     for name, text in units.items():
-        if not name.startswith(("a2a-", "corral-", "cowboy-", "postgresql", "redis-", "tamq-")):
+        if not name.startswith(prefixes):
             continue
         keys = dict(re.findall(r"^([\w-]+)=(.*)$", text, re.MULTILINE))
         has_timer = name.replace(".service", ".timer") in units
