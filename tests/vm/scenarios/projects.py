@@ -97,11 +97,11 @@ with subtest("the agent's home and state stay private"):
         machine.succeed(f"test -r {path}")
         machine.fail(as_user("ann", f"test -r {path}"))
 
-with subtest("a project that cannot be read or written is named, and nothing runs"):
+with subtest("a project that cannot be read or written is named; only the readable one runs"):
     machine.succeed("chmod g-w /srv/wiki")
-    for project, problem in (("wiki", "written"), ("private", "read")):
-        notice = say(f"!project {project} sh touch ~/ran")
-        assert f"{project} cannot be {problem}; ask the operator) Nothing ran" in notice, notice
+    run_in("wiki", "ls")
+    notice = say("!project private sh touch ~/ran")
+    assert "private cannot be read; ask the operator) Nothing ran" in notice, notice
     machine.fail(f"test -e {HOME}/ran")
     wait_for_finding("/srv/private/.git cannot be read")
     wait_for_finding("/srv/wiki cannot be written")
