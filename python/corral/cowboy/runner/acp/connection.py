@@ -49,7 +49,7 @@ class Connection:
         self.is_sandboxed = launcher.sandbox is not None
         # The variables whose secrets the conversation knows, even if a file changes later.
         self.plan = replace(plan, environment=dict(plan.environment))
-        self.directory_id: tuple[int, int, bool] | None = None  # when the process started
+        self.directory_id: tuple[int, ...] | None = None  # when the process started
         self._agent = agent
         self._workplace = workplace
         self._launcher = launcher

@@ -61,13 +61,14 @@ class Workplace:
     def directory(self) -> Path:
         return self.location.directory
 
-    def identify_directory(self) -> tuple[int, int, bool] | None:
+    def identify_directory(self) -> tuple[int, ...] | None:
         """A process stays in its directory when that is renamed, mounted over or made read-only."""
         try:
             status = self.directory.stat()
         except OSError:
             return None
-        return status.st_dev, status.st_ino, os.access(self.directory, os.R_OK | os.W_OK | os.X_OK)
+        access = [os.access(self.directory, mode) for mode in (os.R_OK, os.W_OK, os.X_OK)]
+        return status.st_dev, status.st_ino, *access
 
     def share_new_files(self) -> contextlib.AbstractContextManager[None]:
         return rights.share_new_files(self._project)
