@@ -22,7 +22,8 @@ pytestmark = pytest.mark.parametrize("release", list_since("0.4"), indirect=True
 
 FLAGS = ("--bridge", "--webhook=ci=Look", "--schedule=yearly=cron 0 0 29 2 * Report.")
 COMMANDS = {
-    "overview": "status, doctor, messages, trace {job}, backup copy, restore --check copy",
+    "overview": "status --timeout 150, doctor --timeout 150, messages, trace {job}, "
+    "backup copy, restore --check copy",
     "bridge": "status, doctor, check-config, jobs list --state delivered, jobs show {job}, "
     "jobs explain {job}, card scout, schedules list, budgets, webhooks",
     "gateway": "status, doctor, check-config, tasks --all",

@@ -46,7 +46,8 @@ async def run_relay(running):
         await asyncio.wait([task])
 
 
-async def test_redis_keeps_deduplication_keys_replies_and_late_output(house, tmp_path):
+async def test_redis_keeps_deduplication_keys_replies_and_late_output(house, tmp_path, monkeypatch):
+    monkeypatch.setattr(relay, "BLOCK_MS", 100)
     keys = stream(house)
     async with Gateway(tmp_path / "gateway.db") as gateway:
         task = await gateway.send(ANN, Send("m", "hello"))
