@@ -48,7 +48,7 @@ def work(synapse_python: Path) -> Iterator[Path]:
     folder.chmod(0o755)
     environment = os.environ | {
         "PYTHONPATH": str(ROOT / "python"),
-        "XDG_STATE_HOME": str(folder / "state"),
+        "XDG_STATE_HOME": str(folder / ".state"),
         PYTHON_VARIABLE: str(synapse_python),
     }
     out = folder / "out"
@@ -78,7 +78,7 @@ def run_say(work: Path, arguments: str) -> list[str]:
     done = subprocess.run(
         command("say", *shlex.split(arguments)),
         cwd=work,
-        env=os.environ | {"PYTHONPATH": str(ROOT / "python"), "XDG_STATE_HOME": f"{work}/state"},
+        env=os.environ | {"PYTHONPATH": str(ROOT / "python"), "XDG_STATE_HOME": f"{work}/.state"},
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S,
@@ -108,7 +108,7 @@ def test_one_answer_after_a_kill(work: Path, victim: str) -> None:
     asking = subprocess.Popen(
         command("say", f"slow 4 {victim} survived"),
         cwd=work,
-        env=os.environ | {"PYTHONPATH": str(ROOT / "python"), "XDG_STATE_HOME": f"{work}/state"},
+        env=os.environ | {"PYTHONPATH": str(ROOT / "python"), "XDG_STATE_HOME": f"{work}/.state"},
         stdout=subprocess.PIPE,
         text=True,
     )
