@@ -3,8 +3,10 @@
 {
   services.cowboy = {
     enable = true;
-    agents.scout.path = [ (pkgs.writeShellScriptBin "own-tool" "echo found") ];
-    agents.scout.credentials.git-token = "/etc/git-token";
+    agents.scout = {
+      path = [ (pkgs.writeShellScriptBin "own-tool" "echo found") ];
+      credentials.git-token = "/etc/git-token";
+    };
     agents.scout.sources.a2a.runner = {
       kind = "acp";
       command = [
