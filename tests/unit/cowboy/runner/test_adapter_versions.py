@@ -60,8 +60,9 @@ def test_the_oldest_adapter_may_use_node_20_and_lacks_models(tmp_path, command):
     [
         ("claude-agent-acp-0.52.0", PROGRAM, "Opus 4.8"),
         ("codex-acp-0.13.0", "codex-acp", "API key"),
-        ("gemini-cli-0.47.0", "gemini", "newest models"),
-        ("opencode-1.17.9", "opencode", "newest models"),
+        ("gemini-cli-0.47.0", "gemini", "cannot restore"),
+        ("opencode-1.17.9", "opencode", "errors"),
+        ("opencode-1.19.0", "opencode", "newest models"),
     ],
 )
 def test_a_nix_package_is_known_by_its_store_path(tmp_path, package, program, lack):
