@@ -184,7 +184,8 @@ async def test_a_long_patch_by_codex_begins_with_every_file(start):
     question = await chat.say(PATCH % ("+a line that is thirty characters\n" * 150))
     assert (
         b"tool:\n\n- **would delete** `c.txt` (-1)\n- **would overwrite** `b.txt` (+1)\n"
-        b"- **would move** `a.txt` to `moved.txt` (+1 -1)\n- **would create** `added.txt` (+150)\n\n```diff"
+        b"- **would move** `a.txt` to `moved.txt` (+1 -1)\n"
+        b"- **would create** `added.txt` (+150)\n\n```diff"
     ) in question.content
     assert b"in other rooms too" in question.content
 
