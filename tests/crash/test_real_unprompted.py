@@ -58,13 +58,14 @@ async def test_a_storm_stops_at_the_cost_limit(chain):
     room, port = await new_room(chain), free_port()
     await ask(chain.person, room, "hello")
     [first] = await ended_jobs(chain, room)
+    limit = round(4 * first["cost"], 6)
     hook = {"agent": AGENT, "room": room, "prompt": "Look.", "auth": "bearer"}
     await chain.restart_bridge(
         webhooks={"ci": hook | {"secret_file": write_secret(chain.base)}},
         webhook_port=port,
         room_queue_capacity=128,
         order="conversation",
-        unprompted_budget={"cost": round(4 * first["cost"], 6)},
+        unprompted_budget={"cost": limit},
         unprompted_share=1,
     )
     async with aiohttp.ClientSession(f"http://{LOOPBACK}:{port}") as http:
@@ -77,7 +78,10 @@ async def test_a_storm_stops_at_the_cost_limit(chain):
         assert await asyncio.gather(*map(post, range(30))) == [202] * 30
     jobs = (await ended_jobs(chain, room))[1:]
     reasons = Counter(job["reason"] for job in jobs)
-    assert reasons == {"answered": 4, "unprompted_budget_exhausted": 26}
+    # Costs vary, because the adapter asks for a title in the background.
+    costs = [job["cost"] for job in jobs if job["reason"] == "answered"]
+    assert round(sum(costs[:-1]), 6) < limit <= round(sum(costs), 6)
+    assert reasons == {"answered": len(costs), "unprompted_budget_exhausted": 30 - len(costs)}
     assert sum("used up" in shown(event) for event in await chain.person.history(room)) == 1
 
 
