@@ -169,6 +169,7 @@ class Reason(StrEnum):
     NOT_A_MEMBER = "not_a_member"
     MESSAGE_TOO_OLD = "message_too_old"
     MAY_HAVE_RUN = "may_have_run"
+    ACCOUNT_TAKEN_BACK = "account_taken_back"
     ATTACHMENT_TOO_LARGE = "attachment_too_large"
     ATTACHMENT_TYPE_REFUSED = "attachment_type_refused"
     ATTACHMENT_UNAVAILABLE = "attachment_unavailable"

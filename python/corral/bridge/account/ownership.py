@@ -85,6 +85,7 @@ class Ownership:
         step = claims.choose_step(
             ours, recorded, is_new_storage=row["is_new_storage"], is_starting=self._is_starting
         )
+        was_displaced = row["has_synced"] and (isinstance(step, str) or bool(row["refusal"]))
         if row["may_take_over"]:
             step = Step.NEW_GENERATION
         if isinstance(step, str):
@@ -94,7 +95,9 @@ class Ownership:
             await self._publish_claim(ours, recorded)
         elif step is not Step.KEEP:
             claim = claims.advance_claim(ours, recorded, step)
-            if await self._ledger.fetchval(SQL["claim"], user_id, ours.start_id, *claim[1:]):
+            if await self._ledger.fetchval(
+                SQL["claim"], user_id, ours.start_id, *claim[1:], was_displaced
+            ):
                 crashpoint(crashpoints.CLAIM_COMMITTED)
                 self._is_starting = False
                 await self._publish_claim(claim, recorded)

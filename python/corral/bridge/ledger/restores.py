@@ -1,4 +1,4 @@
-"""When the ledger was last restored. It lacks what happened between its backup and that time."""
+"""When the ledger was last restored or took an account back. It lacks what happened meanwhile."""
 
 from datetime import datetime
 from typing import Final
@@ -15,3 +15,7 @@ async def is_job_restored(job_id: str, database: Connection) -> bool:
 
 async def precedes_restore(instant: datetime, database: Connection) -> bool:
     return bool(await database.fetchval(SQL["is_earlier"], instant))
+
+
+async def precedes_take_back(job_id: str, user_id: str, database: Connection) -> bool:
+    return bool(await database.fetchval(SQL["precedes_take_back"], job_id, user_id))

@@ -102,6 +102,10 @@ _TEXTS: Final[Mapping[Reason, str]] = {
         "This request may have run: I was restored from a backup, or moved, and have no record of "
         "its outcome. Check what was done before you repeat it."
     ),
+    Reason.ACCOUNT_TAKEN_BACK: (
+        "Another deployment took over my account while this request waited, so I did not start it. "
+        "Check whether it was done meanwhile before you ask again."
+    ),
     Reason.ATTACHMENT_TOO_LARGE: "The file is too large for this bridge. Send a smaller one.",
     Reason.ATTACHMENT_TYPE_REFUSED: (
         "This type of file is not accepted here. Send it in another format."

@@ -16,10 +16,12 @@ SELECT c.*, c.storage_id IS DISTINCT FROM bridge_storage_id() AS is_new_storage,
  WHERE user_id = $1;
 
 -- name: claim
--- It uses up the permission to take over. $2 is the start that the caller has read.
+-- It uses up the permission to take over. $2 is the start that the caller has read, and $7
+-- whether another deployment has had the account since this one used it.
 UPDATE bridge_account_claims
    SET generation = $3, generation_id = $4, start = $5, start_id = $6,
-       storage_id = bridge_storage_id(), refusal = NULL, take_over_until = NULL
+       storage_id = bridge_storage_id(), refusal = NULL, take_over_until = NULL,
+       taken_back_at = CASE WHEN $7 THEN statement_timestamp() ELSE taken_back_at END
  WHERE user_id = $1 AND start_id = $2
 RETURNING true;
 

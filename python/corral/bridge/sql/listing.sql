@@ -17,7 +17,7 @@ WITH requests AS (
                        THEN 'unknown'
                    WHEN state <> 'denied' OR reason IN (
                        'agent_refused', 'auth_required', 'attachment_unavailable', 'undecryptable',
-                       'message_too_old', 'nobody_to_ask', 'owner_without_access',
+                       'message_too_old', 'nobody_to_ask', 'owner_without_access', 'account_taken_back',
                        'queue_room_capacity_rejected', 'queue_global_capacity_rejected',
                        'queue_agent_capacity_rejected') THEN 'failed'
                    WHEN reason IN ('canceled', 'task_canceled', 'redacted', 'call_abandoned',

@@ -32,10 +32,15 @@ class Homeserver:
         """Whether progress may be posted without delaying an answer."""
         return not self.rules.has_accounts or self.client.has_spare_rate(ghost)
 
+    def find_account(self, ghost: str) -> "Account | None":
+        """Return the agent's ordinary Matrix account, if it has one."""
+        account = self.client.options.accounts.get(ghost) if self.rules.has_accounts else None
+        return cast("Account | None", account)
+
     async def check_ownership(self, ghost: str) -> str | None:
         """Return a code if another deployment has, or may have, the agent's account."""
-        account = self.client.options.accounts.get(ghost) if self.rules.has_accounts else None
-        return await cast("Account", account).check_ownership() if account else None
+        account = self.find_account(ghost)
+        return await account.check_ownership() if account else None
 
     @classmethod
     def send_only(cls, rooms: Rooms) -> Self:

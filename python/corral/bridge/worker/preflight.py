@@ -10,7 +10,7 @@ from typing import Final
 from corral.bridge import crashpoints
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, unpack_attachments
-from corral.bridge.ledger import answers
+from corral.bridge.ledger import answers, restores
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
@@ -34,6 +34,8 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     job, homeserver = run.job, run.homeserver
     if problem := await homeserver.check_ownership(job.ghost):
         await run.postpone(OWNERSHIP_RETRY, problem)
+    if await _precedes_take_back(run):
+        return Reason.ACCOUNT_TAKEN_BACK
     if job.expires and 0 < homeserver.rules.message_age_max_s < age_s:
         return Reason.MESSAGE_TOO_OLD
     room = await _read_joined_room(run, age_s)
@@ -56,6 +58,16 @@ async def is_withheld(run: JobRun, job: Job) -> bool:
     if job.aside_to is None:
         return False
     return not await run.lease.read_with(partial(answers.was_approved, job))
+
+
+async def _precedes_take_back(run: JobRun) -> bool:
+    """Whether the job waited while another deployment had the account, and may have done it."""
+    job = run.job
+    account = run.homeserver.find_account(job.ghost)
+    if account is None or job.task_id is not None:  # late output starts no work
+        return False
+    read = partial(restores.precedes_take_back, job.job_id, account.user_id)
+    return await run.lease.read_with(read)
 
 
 async def _read_joined_room(run: JobRun, age_s: float) -> Room | None:

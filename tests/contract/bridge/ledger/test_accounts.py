@@ -178,6 +178,26 @@ async def test_a_running_bridge_stops_at_a_take_over_and_calls_no_agent(
     assert chat.prompts == []
 
 
+@pytest.mark.parametrize(
+    ("record", "outcome"), [(RIVAL, "account_taken_back"), ({}, "answered")], ids=["lost", "kept"]
+)
+async def test_a_waiting_message_runs_only_if_the_account_was_never_lost(
+    chat, start, one_target, record, outcome
+):
+    await start()
+    await chat.stop()
+    waiting = mention("a", text="reply waiting")
+    admission = LedgerAdmission(one_target, SMALL)
+    await admission.admit(Incoming("queued", bytes(32), (), (waiting,)))
+    await admission.close()
+    chat.server.account_data[SCOUT, RECORD_TYPE] |= record
+    await allow_take_over(chat.ledger, [SCOUT])
+    await start()
+    assert await chat.outcome(waiting.event_id) == outcome
+    await ask(chat, "newest")
+    assert len(chat.find_posts("took over my account")) + chat.prompts.count(waiting.text) == 1
+
+
 async def test_nobody_is_invited_while_the_keys_may_be_replaced(chat, account):
     chats = DirectChats(account, chat.ledger, [ALICE], True)
     synced = asyncio.Event()
