@@ -99,6 +99,34 @@ async def test_kills_during_a_refusal_and_a_take_over_leave_one_owner(stack, ali
     await check_one_answers(stack, alice, room)
 
 
+async def test_kills_during_a_take_back_leave_one_notice_and_no_run(stack, alice):
+    await stack.start(BRIDGE)
+    room = await stack.accept_chat(alice)
+    await alice.say(room, "slow 600 first")
+    await stack.until("SELECT true FROM bridge_delegations WHERE state = 'awaiting_task'")
+    await alice.say(room, "pay the invoice")
+    await stack.until("SELECT true FROM bridge_delegations WHERE state = 'pending'")
+    other = await start_other(stack, "other", "template0")
+    await wait_for_states([other], IN_USE)
+    await stack.run("bridge", "take-over", BRIDGE_DATABASE=stack.postgres.dsn("other"))
+    await wait_for_states([other], READY)
+    await stack.problem(TAKEN_OVER)
+    await stack.supervisor.stop(BRIDGE)
+    stack.next_arms += [crashpoints.CLAIM_COMMITTED, crashpoints.FINISHED]  # of the first job
+    stack.next_arms += [crashpoints.RESULT, crashpoints.REPLY_SENT]
+    async with stack.starting():
+        await stack.run("bridge", "take-over")
+    stack.agent.finish()
+    await stack.idle()
+    await alice.sync(0)
+    alice.client.invalidate_outbound_session(room)
+    await alice.ask(room)
+    assert len(stack.kills()) == 4
+    texts = [event["content"]["body"] for event in alice.messages(room, GHOST)]
+    assert sum("took over my account" in text for text in texts) == 1
+    assert stack.agent.starts("invoice") == 0
+
+
 @pytest.mark.parametrize("has_record", [True, False], ids=["current", "release 0.4"])
 async def test_each_restore_of_a_backup_stops_the_copy_before_it(stack, alice, has_record):
     await stack.start(BRIDGE)
