@@ -160,6 +160,7 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     ours = {
         *("socket", "socket_mode", "state_dir", "redis_url", "metrics_dir"),
         *("agents", "clients"),
+        *("listen", "tls", "tls_cert_file", "tls_key_file"),  # the module forwards to the socket
         *RedisSettings.model_fields,
     }
     assert typed | ours == set(GatewaySettings.model_fields)

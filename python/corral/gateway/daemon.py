@@ -12,7 +12,7 @@ from corral.core.notify import Notifier
 from corral.core.redis.connection import ClusterError
 from corral.core.system import sockets
 from corral.core.system.allocator import release_large_blocks
-from corral.gateway import tokens
+from corral.gateway import network, tokens
 from corral.gateway.metrics import GatewayMetrics
 from corral.gateway.relay import Relay
 from corral.gateway.server import Server, listening
@@ -67,6 +67,7 @@ class Daemon:
 
     async def serve(self, stop: asyncio.Event) -> None:
         settings = self._settings
+        remote = await asyncio.to_thread(network.open_listener, settings)
         listener, inode = await asyncio.to_thread(
             sockets.listen, settings.socket, "socket", mode=settings.socket_mode
         )
@@ -82,7 +83,7 @@ class Daemon:
             stream_repeats_reply=settings.stream_repeats_reply,
         )
         try:
-            async with listening(server, listener), asyncio.TaskGroup() as group:
+            async with listening(server, listener, remote), asyncio.TaskGroup() as group:
                 parts = [
                     *(carrier.run() for carrier in self._carriers),
                     self._expire_forever(),

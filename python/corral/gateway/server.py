@@ -1,7 +1,8 @@
 """The HTTP server: JSON-RPC and event streams at `/a2a/AGENT/`, agent cards and health checks.
 
 Each client has its own bearer token and sees only its own tasks. A request is committed before the
-response starts, and a disconnect does not affect the task. Cards and health checks need no token.
+response starts, and a disconnect does not affect the task. Cards and health checks need a token
+only on the network.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ from email.utils import formatdate
 from typing import Any, Final
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from corral.core import logs
 from corral.core.errors import CorralError
@@ -24,6 +26,7 @@ from corral.core.http.server import BodyError, BodyReader, HttpLimits, LimitedRu
 from corral.core.text import without_control
 from corral.core.wire import a2a
 from corral.gateway import card, wire
+from corral.gateway.addresses import SOCKET_URL
 from corral.gateway.domain import ENDED, Send, Task
 from corral.gateway.errors import (
     ContentTypeError,
@@ -33,6 +36,7 @@ from corral.gateway.errors import (
     UnsupportedOperationError,
 )
 from corral.gateway.metrics import NO_METHOD, GatewayMetrics
+from corral.gateway.network import NetworkListener
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller, Page, TaskFilter
 from corral.gateway.wire import Call, Method
@@ -61,7 +65,7 @@ class Server:
         *,
         agents: Mapping[str, str],
         clients: Mapping[str, str],
-        base_url: str = "http://localhost",
+        base_url: str = SOCKET_URL,
         trouble: Callable[[], Mapping[str, str]] = dict,
         figures: GatewayMetrics | None = None,
         profiles: Mapping[str, card.Profile] | None = None,
@@ -92,6 +96,25 @@ class Server:
         app.on_shutdown.append(self._end_waits)
         return app
 
+    @web.middleware
+    async def guard_network(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Refuse every request from the network that lacks a client's token."""
+        authorization = request.headers.get("Authorization", "")
+        if not _is_local(request) and self._authenticate(authorization) is None:
+            return self._refuse_client()
+        return await handler(request)
+
+    def _refuse_client(self) -> web.Response:
+        if self._figures is not None:
+            self._figures.count_unauthorized()
+        return web.Response(status=401, headers={"WWW-Authenticate": "Bearer"})
+
+    def _choose_base_url(self, request: web.Request) -> str:
+        """Behind a forwarded port or a tunnel, only the client knows the gateway's address."""
+        if self._base_url != SOCKET_URL or _is_local(request) or "Host" not in request.headers:
+            return self._base_url
+        return f"{request.scheme}://{request.host}"
+
     async def _end_waits(self, _app: web.Application) -> None:
         self._gateway.end_late_waits()
 
@@ -118,7 +141,7 @@ class Server:
             return web.Response(status=404)
         document = card.build_card(
             agent,
-            f"{self._base_url}/a2a/{agent}/",
+            f"{self._choose_base_url(request)}/a2a/{agent}/",
             retention_s=self._gateway.limits.retention_s,
             description=self._agents[agent],
             profile=self._profiles.get(agent),
@@ -140,9 +163,7 @@ class Server:
         agent = request.match_info["agent"]
         client = self._authenticate(request.headers.get("Authorization", ""))
         if client is None:
-            if self._figures is not None:
-                self._figures.count_unauthorized()
-            return web.Response(status=401, headers={"WWW-Authenticate": "Bearer"})
+            return self._refuse_client()
         if agent not in self._agents:
             return web.Response(status=404)
         caller = Caller(client, agent, self._clients[client])
@@ -326,6 +347,10 @@ class Server:
         return client if scheme.lower() == "bearer" else None
 
 
+def _is_local(request: web.Request) -> bool:
+    return getattr(request.get_extra_info("socket"), "family", None) == socket.AF_UNIX
+
+
 def _version(request: web.Request) -> str:
     return request.headers.get(a2a.VERSION_HEADER) or request.query.get(a2a.VERSION_HEADER, "")
 
@@ -404,10 +429,15 @@ def _message_from_request(request: web.Request, call: Call) -> Send:
 
 
 @contextlib.asynccontextmanager
-async def listening(server: Server, listener: socket.socket) -> AsyncIterator[None]:
+async def listening(
+    server: Server, listener: socket.socket, remote: NetworkListener | None = None
+) -> AsyncIterator[None]:
     """Serve on a bound socket. A handler is cancelled when its client disconnects."""
+    app = server.app()
+    if remote:
+        app.middlewares.append(server.guard_network)
     runner = LimitedRunner(
-        server.app(),
+        app,
         server.http_limits,
         logger="corral.gateway.wire",
         handler_cancellation=True,
@@ -416,6 +446,9 @@ async def listening(server: Server, listener: socket.socket) -> AsyncIterator[No
     await runner.setup()
     try:
         await web.SockSite(runner, listener).start()
-        yield
+        async with contextlib.AsyncExitStack() as stack:
+            if remote and runner.server:
+                await stack.enter_async_context(remote.accepting(runner.server))
+            yield
     finally:
         await runner.cleanup()

@@ -2,9 +2,9 @@
 
 from dataclasses import fields, replace
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, Self
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from corral.core.http.limits import HttpLimits
@@ -12,6 +12,7 @@ from corral.core.redis.settings import RedisSettings
 from corral.core.settings import FileMode
 from corral.core.wire.a2a import TIMEOUT_MARGIN_S
 from corral.gateway import redis_connection
+from corral.gateway.addresses import SOCKET_URL, ListenAddress, parse_address
 from corral.gateway.card import Profile
 from corral.gateway.domain import Limits
 from corral.gateway.redis_connection import SOURCE, Stream
@@ -26,6 +27,12 @@ Name = Annotated[str, Field(pattern=r"^[a-z][a-z0-9-]{0,30}$")]
 
 def _redis_url(value: str) -> str:
     redis_connection.endpoint(value)
+    return value
+
+
+def _check_address(value: str) -> str:
+    if value:
+        parse_address(value)
     return value
 
 
@@ -81,9 +88,22 @@ class GatewaySettings(RedisSettings):
     agents: dict[Name, AgentEntry] = Field(min_length=1, description="The agents, by name.")
     clients: dict[Name, Path] = Field(min_length=1, description="Token file per client name.")
     base_url: str = Field(
-        default="http://localhost",
+        default=SOCKET_URL,
         pattern=r"^https?://[!-~]+$",
         description="Public URL prefix before `/a2a/`, used in the cards.",
+    )
+    listen: Annotated[str, AfterValidator(_check_address)] = Field(
+        default="",
+        description="Also listen on this `ADDRESS:PORT`. Every request there needs a token.",
+    )
+    tls: bool = Field(
+        default=True, description="Use TLS on `listen`. Only a private address can do without."
+    )
+    tls_cert_file: Path | None = Field(
+        default=None, description="PEM certificate chain. Unset: a self-signed one in `state_dir`."
+    )
+    tls_key_file: Path | None = Field(
+        default=None, description="Its PEM key. Unset: the key is in `tls_cert_file`."
     )
     metrics_dir: Path | None = Field(
         default=None, description="`gateway.prom` is written there; unset: no metrics."
@@ -164,6 +184,27 @@ class GatewaySettings(RedisSettings):
         le=3_600,
         description="Time that an upload or a download may stall.",
     )
+
+    @model_validator(mode="after")
+    def _check_tls(self) -> Self:
+        if self.tls_key_file and not self.tls_cert_file:
+            raise ValueError("tls_key_file: needs tls_cert_file")
+        if self.tls_cert_file and not self.tls:
+            raise ValueError("tls_cert_file: is set, but tls is false")
+        if self.address and not self.tls and not self.address.is_private:
+            raise ValueError(
+                "listen: without TLS, name this machine's address on a private network, "
+                "such as 10.0.0.2:8080"
+            )
+        return self
+
+    @property
+    def address(self) -> ListenAddress | None:
+        return parse_address(self.listen) if self.listen else None
+
+    @property
+    def has_base_url(self) -> bool:
+        return self.base_url != SOCKET_URL
 
     @property
     def database(self) -> Path:

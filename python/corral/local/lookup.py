@@ -78,7 +78,7 @@ def find_deployment(
 
 def list_places() -> list[Path]:
     """Return every trusted directory that may hold a deployment of the current directory."""
-    places = location.candidates(location.BRIDGE, location.UP)
+    places = location.candidates(location.BRIDGE, location.UP, location.AGENTS)
     return [place.resolve() for place in places if _is_named(place)]
 
 

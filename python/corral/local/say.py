@@ -20,6 +20,7 @@ import asyncpg
 import redis
 import redis.asyncio
 
+from corral import programs
 from corral.bridge.domain import Reason
 from corral.bridge.matrix.messages import (
     CONTINUED,
@@ -33,7 +34,7 @@ from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy import attachments
-from corral.local import hints, lookup, say_output
+from corral.local import hints, lookup, say_gateway, say_output
 from corral.local.config.last_start import list_last_accounts
 from corral.local.say_output import Output
 from corral.local.servers import wait
@@ -171,6 +172,8 @@ async def say(given: argparse.Namespace, output: Output | None = None) -> None:
             lambda: lifecycle.default_agent(directory), START_TIMEOUT_S, "`corral up` to be ready"
         )
     send = _say_in_room if facts.exists() else _say_in_inbox
+    if not facts.exists() and "GATEWAY_CONFIG" in programs.environment([directory], {}):
+        send = _say_through_gateway
     try:
         await send(given, directory, given.agent or default, output or Output())
     except wait.WaitTimeoutError:
@@ -277,6 +280,19 @@ async def _wait_for_silence(talk: Conversation, ledger: Query) -> None:
         elif fate.get("admitted") and not fate["has_job"] and not fate["has_notice"]:
             talk.output.outcome = say_output.ACCEPTED
             return
+
+
+async def _say_through_gateway(
+    given: argparse.Namespace, directory: Path, agent: str, output: Output
+) -> None:
+    def answer(question: str) -> str | None:
+        return _answer(given.answer, question, output)
+
+    try:
+        await say_gateway.converse(given, directory, agent, output, answer)
+    finally:
+        if output.message_id:
+            _print_trace_command(directory, output.message_id)
 
 
 async def _say_in_inbox(

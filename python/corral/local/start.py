@@ -28,6 +28,7 @@ from corral.local.stack.lifecycle import run_until_interrupted
 from corral.local.stack.mode import EMBEDDED, Mode
 from corral.local.stack.operator_env import write_environment
 from corral.local.stack.outbox import OutboxReader
+from corral.local.stack.remote_side import RemoteSide
 from corral.local.stack.resident import Resident
 
 
@@ -40,6 +41,7 @@ class Parts:
     agents: AgentStack | None
     processes: Sequence[str]
     bridge: BridgeStack | None = None
+    remote: RemoteSide | None = None  # has the agents' gateway, if the bridge runs elsewhere
 
     @classmethod
     def from_bridge(cls, options: Options) -> Self:
@@ -70,6 +72,9 @@ async def run_parts(parts: Parts, mode: Mode) -> None:
     async with AsyncExitStack() as stops:
         if parts.bridge:
             stops.push_async_exit(parts.bridge)  # it stops its agents too
+        elif parts.remote:
+            await parts.remote.check_address()
+            stops.push_async_callback(parts.remote.stop)
         elif parts.agents:
             stops.push_async_exit(parts.agents)
             stops.push_async_callback(parts.agents.stop)
@@ -79,16 +84,17 @@ async def run_parts(parts: Parts, mode: Mode) -> None:
 async def _serve(parts: Parts, mode: Mode) -> None:
     bridge = parts.bridge
     agents = parts.agents
+    is_plain = not (bridge or parts.remote)
     if bridge:
         await _prepare_bridge(bridge, mode)
     if agents:
-        if bridge:
+        if not is_plain:
             _print_starting(", ".join(parts.processes))
         await agents.__aenter__()
-        if not bridge:  # which writes its own
+        if is_plain:  # the others write their own
             write_environment(agents)
         if kinds := [kind for kind in parts.processes if kind != REDIS]:
-            timeout_s = START_TIMEOUT_S if bridge else READY_TIMEOUT_S
+            timeout_s = READY_TIMEOUT_S if is_plain else START_TIMEOUT_S
             await agents.start(*agents.name_processes(*kinds), timeout_s=timeout_s)
     is_receiving = bridge is None or await _start_bridge(bridge, mode)
     is_new = bridge is not None and bridge.options.has_synapse and await trial_room.set_up(bridge)
@@ -101,12 +107,14 @@ async def _serve(parts: Parts, mode: Mode) -> None:
     usage = f"Console: {console.link}"
     if bridge:
         usage = format_bridge_usage(bridge, usage, is_new=is_new)
+    elif parts.remote:
+        usage = "\n".join([*parts.remote.explain_usage(), usage])
     elif agents:
         summary = _summarise(agents, parts.processes)
         usage = _format_usage(agents, usage)
     greeting = mode.choose_greeting(parts.directory, summary, usage, steps)
     resident = Resident(parts.directory, parts.supervisors, console, parts.default_agent, greeting)
-    if agents and not bridge and not mode.is_service:
+    if agents and is_plain and not mode.is_service:
         await _show_replies(agents, resident)
     else:  # no replies are printed, so nothing here has to stay in memory
         await mode.stay(resident)

@@ -19,6 +19,7 @@ from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.cowboy import REDIS, AgentStack, Options
 from corral.local.stack.mode import EMBEDDED, Mode
 from corral.local.stack.operator_env import leave_only
+from corral.local.stack.remote_side import RemoteSide
 from corral.local.up_options import PROCESSES
 
 
@@ -99,6 +100,10 @@ def _build_parts(given: argparse.Namespace, passwords: Mapping[Path, str]) -> st
         account_up.plan_signing(given, may_ask=not given.service)
     if given.take_over:
         take_over.store_request(given.dir, described.accounts.values())
+    if described.agents_only:
+        side = RemoteSide(given.dir, described.agents, described.gateway)
+        first = described.default_agent
+        return start.Parts(given.dir, first, side.deployment, agent_host.PROCESSES, remote=side)
     if described.bridge is None:
         return _build_agents(_settings(given))
     if given.service and not described.accounts:

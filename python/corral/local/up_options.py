@@ -7,10 +7,11 @@ from pathlib import Path
 
 from corral.core.times.recurrence import RecurrenceError, parse_when
 from corral.local import hints, unit_file
-from corral.local.config import accounts, flags
+from corral.local.config import accounts, agents_only, flags
 from corral.local.config.description import SYNAPSE_DATABASES, needs_bridge
 from corral.local.config.edited import check_edited
 from corral.local.config.file import ConfigFile, configure
+from corral.local.config.toml_text import Tables
 from corral.local.lookup import Purpose, find_deployment, find_service
 from corral.local.stack import location, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
@@ -39,11 +40,9 @@ def parse(
                 "Put -- before an agent's command"
             )
     file = _read_given_file(given)
-    given.bridge |= bool(given.a2a) or (file is not None and needs_bridge(file.tables))
+    given.bridge |= bool(given.a2a or given.account)
     is_plain = given.processes or given.server or given.agent != AGENT_NAME
-    kind = location.BRIDGE if given.bridge else location.UP if is_plain else None
-    if given.account or (file is not None and accounts.list_accounts(file.tables)):
-        kind, given.bridge = location.ACCOUNT, True
+    kind = _choose_kind(given, file.tables if file else {}, is_plain=bool(is_plain))
     purpose = Purpose.CHECK if given.check else Purpose.START
     if command_name == "service install":
         purpose = Purpose.INSTALL
@@ -54,10 +53,7 @@ def parse(
     location.check_restored(given.dir)
     is_unattended = check_agents and given.service and not (given.check or given.save)
     file = file or ConfigFile.find(given.dir, may_use_copy=is_unattended)
-    given.bridge |= needs_bridge(file.tables) or bool(accounts.list_accounts(file.recall()))
-    given.bridge |= not is_plain and location.has_only_bridge(given.dir)
-    if given.bridge and is_plain:
-        parser.error("PROCESS, --agent and --server cannot be combined with --bridge or --account")
+    _choose_parts(parser, given, file, is_plain=bool(is_plain))
     _check_bridge_flags(parser, given)
     if given.account and given.a2a and flags.names_program(given, command):
         parser.error("--account is for one agent; give each its own account in corral.toml")
@@ -79,6 +75,34 @@ def parse(
     for directory in {agent.directory for agent in agents.values() if not agent.sandbox}:
         location.warn_if_inside(given.dir, directory)
     return given
+
+
+def _choose_kind(given: argparse.Namespace, tables: Tables, *, is_plain: bool) -> str | None:
+    """Return the kind of deployment that the flags and the `--config` file ask for, if any."""
+    if given.agents_only or agents_only.is_set(tables):
+        return location.AGENTS
+    if given.account or accounts.list_accounts(tables):
+        return location.ACCOUNT
+    if given.bridge or needs_bridge(tables):
+        return location.BRIDGE
+    return location.UP if is_plain else None
+
+
+def _choose_parts(
+    parser: argparse.ArgumentParser, given: argparse.Namespace, file: ConfigFile, *, is_plain: bool
+) -> None:
+    """Set `agents_only` or `bridge` if the deployment has it, and refuse flags that conflict."""
+    given.agents_only |= agents_only.is_set(file.recall())
+    if given.agents_only:
+        if given.bridge or given.synapse_database or is_plain:
+            parser.error(
+                "an --agents-only deployment takes no Matrix option, PROCESS, --agent or --server"
+            )
+        return
+    given.bridge |= needs_bridge(file.tables) or bool(accounts.list_accounts(file.recall()))
+    given.bridge |= not is_plain and location.has_only_bridge(given.dir)
+    if given.bridge and is_plain:
+        parser.error("PROCESS, --agent and --server cannot be combined with --bridge or --account")
 
 
 def _amends(given: argparse.Namespace, file: ConfigFile, purpose: Purpose) -> bool:
@@ -128,7 +152,8 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
     when = "now and at boot, with systemd" if command_name == "service install" else "until Ctrl-C"
     parser = argparse.ArgumentParser(
         prog=f"{hints.program()} {command_name}",
-        usage="%(prog)s [--bridge | --account USER] [OPTION…] [PROCESS…] [-- COMMAND…]",
+        usage="%(prog)s [--bridge | --account USER | --agents-only] [OPTION…] "
+        "[PROCESS…] [-- COMMAND…]",
         description=f"Run a local deployment {when}. Its data is kept for the next start.",
         allow_abbrev=False,
     )
@@ -142,6 +167,17 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
     if command_name == "service install":
         add("--now", action="store_true", help=NOW_HELP)
     flags.add_options(parser)
+    _add_matrix_options(parser)
+    accounts.add_options(parser)
+    agents_only.add_options(parser)
+    add = parser.add_argument_group("without Matrix").add_argument
+    add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
+    add("--agent", default=AGENT_NAME, help="a built-in agent (default: %(default)s)")
+    add("--server", choices=["redis", "valkey"], help="default: the first one found")
+    return parser
+
+
+def _add_matrix_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument_group("with Matrix").add_argument
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")
     add("--a2a", type=own_agent.http_url, metavar="URL", help="bridge to this A2A server")
@@ -177,9 +213,3 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
         "webhooks.NAME.auth=gitea",
     )
     add("--synapse-database", choices=SYNAPSE_DATABASES, help="default: the last one, or sqlite")
-    accounts.add_options(parser)
-    add = parser.add_argument_group("without Matrix").add_argument
-    add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
-    add("--agent", default=AGENT_NAME, help="a built-in agent (default: %(default)s)")
-    add("--server", choices=["redis", "valkey"], help="default: the first one found")
-    return parser

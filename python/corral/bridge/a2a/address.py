@@ -1,7 +1,8 @@
 """Where an agent and its card are. Imports nothing slow."""
 
+import re
 import urllib.parse
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from corral.core.errors import ConfigError
@@ -18,12 +19,14 @@ class Address:
     origin: str
     path: str  # starts with "/" and includes the query
     socket: str | None = None
+    fingerprint: bytes | None = None  # SHA-256 of the only certificate to accept
 
     @classmethod
     def parse(cls, url: str) -> "Address":
         """Parse `http://…`, `https://…` or `unix:/path/of/socket:/path/of/url` (percent-encoded).
 
-        Raises `ConfigError` for any other form, or a URL with a user, password or fragment.
+        An `https:` URL may end in `#sha256=FINGERPRINT`. Raises `ConfigError` for any other form,
+        or a URL with a user, password or another fragment.
         """
         if any(ord(char) <= 0x20 or 0x7F <= ord(char) <= 0x9F for char in url):
             raise ConfigError("an agent's URL must have no blanks and no control characters")
@@ -39,7 +42,9 @@ class Address:
             host = port = parts = None
         if parts is None or not host or parts.scheme not in _PORTS:
             raise ConfigError("an agent's URL must begin with http://HOST, https://HOST or unix:/")
-        if parts.username is not None or parts.password is not None or parts.fragment:
+        fingerprint = _parse_fingerprint(parts)
+        has_login = parts.username is not None or parts.password is not None
+        if has_login or (parts.fragment and not fingerprint):
             raise ConfigError(
                 "an agent's URL must hold no user, password or fragment",
                 hint="put a bearer token into the agent's token file",
@@ -47,7 +52,7 @@ class Address:
         name = f"[{host}]" if ":" in host else host
         origin = f"{parts.scheme}://{name}:{port or _PORTS[parts.scheme]}"
         query = f"?{parts.query}" if parts.query else ""
-        return cls(origin, f"{parts.path or '/'}{query}")
+        return cls(origin, f"{parts.path or '/'}{query}", fingerprint=fingerprint)
 
     @property
     def url(self) -> str:
@@ -55,7 +60,7 @@ class Address:
 
     def with_path(self, path: str) -> "Address":
         """Another path of the same server."""
-        return Address(self.origin, path, self.socket)
+        return replace(self, path=path)
 
     def resolve_link(self, named: str) -> "Address | None":
         """Resolve a URL from this server's card. Return None if it points to another server.
@@ -70,6 +75,19 @@ class Address:
         if self.socket is not None or _same_server(self.origin, there.origin):
             return self.with_path(there.path)
         return None
+
+
+def _parse_fingerprint(url: urllib.parse.SplitResult) -> bytes | None:
+    name, _, value = url.fragment.lower().partition("=")
+    if name != "sha256":
+        return None
+    digits = value.replace(":", "")  # as OpenSSL prints it
+    if url.scheme != "https" or not re.fullmatch("[0-9a-f]{64}", digits):
+        raise ConfigError(
+            "#sha256= in an agent's URL needs https:// and 64 hexadecimal digits",
+            hint="copy the whole URL that the agent's machine prints",
+        )
+    return bytes.fromhex(digits)
 
 
 def _same_server(origin: str, other: str) -> bool:

@@ -46,7 +46,8 @@ _FETCH_HINTS: Final = {
     "a2a_connect": "check that the agent is running and its address or socket is reachable",
     "a2a_connect_timeout": "check for a firewall between the bridge and the agent",
     "a2a_dns": "check the name in the agent's URL, and that this host resolves it",
-    "a2a_tls": "check that the certificate matches the name and its issuer is trusted",
+    "a2a_tls": "check that the certificate matches the name and its issuer is trusted, or that "
+    "the URL ends in the #sha256= that the agent's machine prints",
     "a2a_token_unreadable": "check that the token file has one line and the bridge can read it",
     "a2a_api_key_undeclared": "the card names no header for an API key: set api_key_header",
     "a2a_oauth_undeclared": "the card names no safe token URL: set oauth_token_url",

@@ -99,7 +99,7 @@ class Credentials:
             named = Address.parse(urllib.parse.urljoin(agent.url, declared.token_url))
         except (ConfigError, ValueError):
             return None
-        if named.socket is not None:
+        if named.socket is not None or named.fingerprint:
             return None
         if named.origin == Address.parse(agent.url).origin:
             return agent.with_path(named.path)

@@ -9,6 +9,7 @@ Redirects, cookies, proxies from the environment and compression are all off.
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from types import SimpleNamespace
 from typing import Final
 
@@ -85,6 +86,7 @@ class Transport:
                 headers=headers,
                 timeout=ClientTimeout(total=limits.total_s, connect=limits.connect_s),
                 allow_redirects=False,
+                ssl=_choose_verification(address.fingerprint),
                 trace_request_ctx=progress,
             ) as response:
                 if response.headers.get("Content-Encoding", "identity").lower() != "identity":
@@ -116,6 +118,7 @@ class Transport:
                 headers=headers,
                 timeout=ClientTimeout(connect=connect_s, sock_read=STREAM_IDLE_S),
                 allow_redirects=False,
+                ssl=_choose_verification(address.fingerprint),
                 trace_request_ctx=SimpleNamespace(),
             ) as response:
                 if response.status == 200 and response.content_type == "text/event-stream":
@@ -130,6 +133,12 @@ class Transport:
         if (key := (socket, fresh, limit)) not in self._sessions:
             self._sessions[key] = _new_session(*key)
         return self._sessions[key]
+
+
+@cache  # aiohttp reuses a connection only for the same object
+def _choose_verification(fingerprint: bytes | None) -> aiohttp.Fingerprint | bool:
+    """Accept only the pinned certificate, or else any that a trusted authority has issued."""
+    return aiohttp.Fingerprint(fingerprint) if fingerprint else True
 
 
 async def _read_events(response: aiohttp.ClientResponse, event: Callable[[bytes], None]) -> None:
@@ -190,7 +199,7 @@ def classify_exception(error: Exception) -> str:
             return "a2a_timeout"
         case aiohttp.ClientConnectorDNSError():
             return "a2a_dns"
-        case aiohttp.ClientSSLError():
+        case aiohttp.ClientSSLError() | aiohttp.ServerFingerprintMismatch():
             return "a2a_tls"
         case aiohttp.ClientConnectorError():
             return "a2a_connect"

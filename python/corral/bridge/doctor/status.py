@@ -118,7 +118,7 @@ def _check_agent(name: str, url: str) -> Finding:
     card = address if path.endswith(".json") else address.with_path(
         path.rstrip("/") + WELL_KNOWN_PATHS[0]
     )  # fmt: skip
-    response = probe.fetch(card.url, unix_socket=card.socket)
+    response = probe.fetch(card.url, unix_socket=card.socket, fingerprint=card.fingerprint)
     if response.error or response.status >= 500:
         text = f"no response: {response.error or f'HTTP {response.status}'}"
         return fault(f"agent {name}", "agent_unreachable", text, f"start it; then run {DOCTOR}")

@@ -1,8 +1,10 @@
 """One HTTP GET for the `status` commands. aiohttp takes longer to import than they take to run."""
 
+import hashlib
 import http.client
 import json
 import socket
+import ssl
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -22,8 +24,10 @@ class Probe:
     error: str = ""
 
 
-def fetch(url: str, *, unix_socket: str | None = None, token: str = "") -> Probe:
-    """GET `url`, without following redirects. Blocks."""
+def fetch(
+    url: str, *, unix_socket: str | None = None, token: str = "", fingerprint: bytes | None = None
+) -> Probe:
+    """GET `url`, without following redirects. `fingerprint` pins the certificate. Blocks."""
     try:
         parts = urlsplit(url)
         kind = (
@@ -34,6 +38,11 @@ def fetch(url: str, *, unix_socket: str | None = None, token: str = "") -> Probe
                 connection.sock = socket.socket(socket.AF_UNIX)
                 connection.sock.settimeout(TIMEOUT_S)
                 connection.sock.connect(unix_socket)
+            elif fingerprint:
+                connection.sock = _connect_unverified(connection.host, connection.port)
+                certificate = connection.sock.getpeercert(binary_form=True) or b""
+                if hashlib.sha256(certificate).digest() != fingerprint:
+                    return Probe(error="its certificate does not match the URL's #sha256=")
             target = f"{parts.path}?{parts.query}" if parts.query else parts.path
             headers = {"Authorization": f"Bearer {token}"} if token else {}
             connection.request("GET", target, headers=headers)
@@ -41,6 +50,14 @@ def fetch(url: str, *, unix_socket: str | None = None, token: str = "") -> Probe
                 return Probe(response.status, parse_object(response.read(BODY_MAX_BYTES)))
     except (OSError, ValueError, http.client.HTTPException) as error:
         return Probe(error=getattr(error, "strerror", None) or type(error).__name__)
+
+
+def _connect_unverified(host: str, port: int) -> ssl.SSLSocket:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    with socket.create_connection((host, port), TIMEOUT_S) as plain:
+        return context.wrap_socket(plain, server_hostname=host)
 
 
 def parse_object(body: bytes) -> Mapping[str, Any]:

@@ -11,7 +11,7 @@ from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.local import lookup
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.config import agents, description, file, last_start, toml_text
-from corral.local.config.paths import locate_files
+from corral.local.config.paths import list_paths, locate_files
 from corral.local.config.toml_text import Tables
 from corral.local.stack import lifecycle
 from corral.local.stack.account_status import SOCKET_FILE
@@ -101,6 +101,9 @@ def _list_outside(tables: Tables, directory: Path) -> list[str]:
             paths += [project["path"] for project in table.get("projects", {}).values()]
             outside = [path for path in paths if path and not Path(path).is_relative_to(directory)]
             lines += [f"{path} ({key}.{name})" for path in outside]
+    for setting, path in list_paths("gateway", tables.get("gateway", {})):
+        if not Path(path).is_relative_to(directory):
+            lines.append(f"{path} ({setting})")
     last = "the agents' programs, logins and histories, such as ~/.claude or ~/.codex"
     if any(table.get("sandbox") for table in tables.get("agents", {}).values()):
         last += "; but a sandbox's private home is in the backup, with its login"

@@ -27,6 +27,7 @@ class Layout(BaseModel):
     postgres_major: int | None  # None without the bridge
     synapse_database: str
     has_accounts: bool = False  # then it has no Synapse
+    agents_only: bool = False  # then it has a gateway without a bridge
 
     @classmethod
     def read(cls, directory: Path) -> Self:
@@ -40,6 +41,7 @@ class Layout(BaseModel):
             postgres_major=choose_postgres(directory / "pg").major if has_bridge else None,
             synapse_database=find_synapse_database(directory),
             has_accounts=bool(list_last_accounts(directory)),
+            agents_only="GATEWAY_CONFIG" in variables and not has_bridge,
         )
 
 
@@ -94,7 +96,7 @@ class LocalHost(Host):
 
     def places(self) -> dict[str, Place]:
         side, places = self.agent_folder, []
-        if self.agents and self.has_bridge:
+        if self.agents and (self.has_bridge or self.layout.agents_only):
             places.append(Place(GATEWAY, side / "gateway", "gateway.db"))
         if self.agents:
             places.append(Place(REDIS, side / "redis" / APPEND_ONLY, above=side / "redis"))

@@ -12,7 +12,7 @@ from corral.core.settings import load
 from corral.core.times.recurrence import find_local_zone
 from corral.cowboy.config import is_name
 from corral.gateway.settings import GatewaySettings
-from corral.local.config import accounts, agents
+from corral.local.config import accounts, agents, agents_only
 from corral.local.config.paths import locate_files
 from corral.local.config.toml_text import Tables
 from corral.local.stack import agent_host
@@ -22,7 +22,7 @@ from corral.local.stack.own_agent import OwnAgent
 
 NAMED_TABLES: Final = ("agents", "schedules", "webhooks")
 SERVICE_TABLES: Final = ("bridge", "gateway", "synapse")
-TOP_KEYS: Final = ("demo", "synapse_database", *SERVICE_TABLES, *NAMED_TABLES)
+TOP_KEYS: Final = (agents_only.KEY, "demo", "synapse_database", *SERVICE_TABLES, *NAMED_TABLES)
 SYNAPSE_DATABASES: Final = ("sqlite", "postgres")
 USER: Final = f"@{PERSON}:{SERVER_NAME}"
 WORK_FOLDER: Final = "work"
@@ -75,6 +75,7 @@ class Description:
     gateway: Mapping[str, Any] = field(default_factory=dict)
     synapse: Mapping[str, Any] = field(default_factory=dict)
     synapse_database: str | None = None
+    agents_only: bool = False  # a gateway runs, although no bridge does
 
     @property
     def remote_agents(self) -> list[str]:
@@ -94,6 +95,8 @@ class Description:
 
 
 def needs_bridge(tables: Mapping[str, Any]) -> bool:
+    if agents_only.is_set(tables):
+        return False
     if tables.keys() & {*SERVICE_TABLES, "schedules", "webhooks", "synapse_database"}:
         return True
     return any(table.keys() & {"url", "account"} for table in tables.get("agents", {}).values())
@@ -110,8 +113,14 @@ def check_shape(tables: Tables) -> None:
         for name, table in tables.get(key, {}).items():
             if not isinstance(table, dict):
                 raise ConfigError(f"{key}.{name}: must be in a table, written [{key}.NAME]")
-    if not isinstance(tables.get("demo", False), bool):
-        raise ConfigError("demo: must be true or false")
+    for key in ("demo", agents_only.KEY):
+        if not isinstance(tables.get(key, False), bool):
+            raise ConfigError(f"{key}: must be true or false")
+    for key in SERVICE_TABLES:
+        if agents_only.KEY in tables.get(key, {}):
+            raise ConfigError(f"{key}.{agents_only.KEY}: must be above the first table")
+    if agents_only.is_set(tables):
+        agents_only.check_tables(tables)
     if tables.get("synapse_database", "sqlite") not in SYNAPSE_DATABASES:
         raise ConfigError(f"synapse_database: must be one of {', '.join(SYNAPSE_DATABASES)}")
 
@@ -122,10 +131,14 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
     declared = tables.get("agents", {})
     local = read_local_agents(tables, folder, directory)
     names = [name for name, table in declared.items() if name in local or "url" in table]
+    _refuse_managed_settings(tables)
+    gateway = locate_files(tables.get("gateway", {}), folder)
     if not needs_bridge(tables):
         _check_agents_exist(declared, names)
-        return Description(local, next(iter(names), agent_host.AGENT_NAME))
-    _refuse_managed_settings(tables)
+        if has_gateway := agents_only.is_set(tables):
+            _validate_gateway(gateway)
+        first = next(iter(names), agent_host.AGENT_NAME)
+        return Description(local, first, gateway=gateway, agents_only=has_gateway)
     if has_accounts := bool(accounts.list_accounts(tables)):
         accounts.check_tables(tables)
     default_agent = next(iter(names), ECHO)
@@ -135,7 +148,7 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
         demo=tables.get("demo", False) or not names or (has_accounts and ECHO in declared),
         bridge={"catch_up_interval_s": CATCH_UP_INTERVAL_S, "watched_disks": [str(directory)]}
         | locate_files(_read_bridge_settings(tables, default_agent), folder),
-        gateway=locate_files(tables.get("gateway", {}), folder),
+        gateway=gateway,
         synapse=locate_files(tables.get("synapse", {}), folder),
         synapse_database=tables.get("synapse_database"),
     )
@@ -258,11 +271,15 @@ def _validate_services(description: Description) -> None:
     with _errors_below("bridge"):
         agents.check_keys(bridge, BridgeSettings.model_fields)
         load(BridgeSettings, **bridge)
+    _validate_gateway(description.gateway)
+
+
+def _validate_gateway(settings: Mapping[str, Any]) -> None:
     gateway = {"socket": "/socket", "state_dir": "/", "redis_url": "unix:///socket"}
     parties = {"agents": {"agent": {"password_file": "/"}}, "clients": {"client": "/"}}
     with _errors_below("gateway"):
-        agents.check_keys(description.gateway, GatewaySettings.model_fields)
-        load(GatewaySettings, **gateway, **parties, **description.gateway)
+        agents.check_keys(settings, GatewaySettings.model_fields)
+        load(GatewaySettings, **gateway, **parties, **settings)
 
 
 @contextmanager

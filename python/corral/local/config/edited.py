@@ -16,6 +16,7 @@ GENERATED: Final = (
     "synapse/homeserver.json",
     "agents/gateway/gateway.json",
     "agents/config/*/sources.json",
+    "gateway/gateway.json",
     "config/*/sources.json",
 )
 FIELDS: Final = {

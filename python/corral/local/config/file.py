@@ -22,6 +22,7 @@ from corral.core.errors import ConfigError, CorralError
 from corral.local.config import (
     accounts,
     agents,
+    agents_only,
     bridge_flags,
     description,
     expanded_presets,
@@ -123,6 +124,7 @@ class Configuration:
 
     def check_agents(self, *, only_warn: bool = False) -> None:
         """Raise an error if an agent cannot run. A service only warns, so that the others run."""
+        agents_only.check_certificate(self.description.gateway)
         for name, agent in self.description.agents.items():
             try:
                 (replace(agent, directory="/") if self._needs_work_folder(name) else agent).check()
@@ -270,6 +272,9 @@ def _combine(
     if given.bridge:
         stored.setdefault("bridge", {})
     _patch_matrix_tables(given, file, tables, agent, amends=amends)
+    agents_only.apply_flags(tables, given)
+    if file.generated and agents_only.is_set(tables):
+        stored[agents_only.KEY] = True
     hand_edits.keep_spellings(file.tables, tables, file.path.parent)
     if amends:
         recorded = hand_edits.read_flag_lists(given.dir)

@@ -11,9 +11,10 @@ from typing import Any, Final
 
 from corral.core import files
 from corral.core.errors import ConfigError
+from corral.local.config import agents_only
 from corral.local.config.accounts import list_accounts
 from corral.local.config.agents import PROGRAM_KEYS, describe_agent
-from corral.local.config.description import Description
+from corral.local.config.description import Description, needs_bridge
 from corral.local.config.expanded_presets import find_preset, fold_preset, read_preset
 from corral.local.config.toml_text import Tables
 from corral.local.servers import config_files
@@ -96,6 +97,11 @@ def list_last_accounts(directory: Path) -> dict[str, str]:
 def check_folder(directory: Path, tables: Tables) -> None:
     """The ledger's rooms and waiting replies belong to one kind of homeserver."""
     has_accounts, hint = bool(list_accounts(tables)), "its data is unchanged; choose another --dir"
+    if agents_only.is_set(tables) and os.access(directory / BRIDGE_FILE, os.F_OK):
+        raise ConfigError(f"{directory} holds a deployment with a bridge", hint=hint)
+    has_own_gateway = os.access(directory / "gateway/gateway.json", os.F_OK)
+    if has_own_gateway and needs_bridge(tables):
+        raise ConfigError(f"{directory} holds a deployment with {agents_only.KEY}", hint=hint)
     marks = (SYNAPSE_FILE, "credentials")
     if has_accounts and any(os.access(directory / mark, os.F_OK) for mark in marks):
         raise ConfigError(f"{directory} holds a deployment without a Matrix account", hint=hint)

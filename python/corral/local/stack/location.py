@@ -16,7 +16,8 @@ from corral.core.errors import ConfigError
 UP: Final = "up"
 BRIDGE: Final = "bridge"
 ACCOUNT: Final = "account"  # a bridge without a Synapse
-KINDS: Final = (BRIDGE, ACCOUNT, UP)
+AGENTS: Final = "agents"  # a gateway without a bridge
+KINDS: Final = (BRIDGE, ACCOUNT, UP, AGENTS)
 HOMES_FOLDER: Final = "homes"  # has NAME, the private home, and NAME.json while the sandbox is on
 OLD_PARENT: Final = Path(".corral")
 ROOT_PARENT: Final = Path("/var/lib/corral-up")  # PostgreSQL's user cannot enter root's home
