@@ -21,7 +21,7 @@ from tests.contract.agents import (
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 COMMIT = "git -c user.name=A -c user.email=a@example.org commit -qam Change"
-REMOTE = "https://example.org/shop.git"
+REMOTE = "https://127.0.0.1:1/shop.git"
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,7 @@
         "${../../unit/cowboy/runner/turns/stub_agent.py}"
       ];
       environment.GIT_CONFIG_GLOBAL = "${pkgs.writeText "scout-gitconfig" ''
-        [credential "https://example.org"]
+        [credential "https://127.0.0.1:1"]
         username = scout
         helper = "!f() { echo password=$(cat $CREDENTIALS_DIRECTORY/git-token); }; f"
       ''}";

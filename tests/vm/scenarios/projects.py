@@ -41,7 +41,7 @@ machine.succeed(
     " && git -c user.name=Ann -c user.email=ann@example.org commit -qm Start && cd /srv"
     " && for name in private team plain wiki other; do cp -r shop $name; done"
     f" && git init -q --bare --shared=0660 {BARE} && git -C shop push -q {BARE} HEAD"
-    " && git -C shop remote add origin https://example.org/shop.git"
+    " && git -C shop remote add origin https://127.0.0.1:1/shop.git"
     " && git -C team config core.sharedRepository group"
     " && chown -R ann:dev /srv/* && chmod -R g+w team plain wiki other && chmod 700 private/.git"
     " && find team wiki -type d -exec chmod g+s {} +",
@@ -55,7 +55,7 @@ with subtest("the clone is the agent's own, with the source's remote"):
     assert "in its own clone" in reply, reply
     assert machine.succeed(f"cat {CHECKOUTS}/shop-*/report.md") == "old\n"
     assert machine.succeed(f"find {CHECKOUTS} -user ann") == ""
-    machine.succeed(f"grep -F https://example.org/shop.git {CHECKOUTS}/shop-*/.git/config")
+    machine.succeed(f"grep -F https://127.0.0.1:1/shop.git {CHECKOUTS}/shop-*/.git/config")
     assert machine.succeed(SNAPSHOT) == before
 
 with subtest("git finds the token for the remote, and a reply does not show it"):

@@ -78,9 +78,9 @@ async def test_identity_hooks_and_deny_rules_apply_and_credentials_stay_behind(s
     settings = {"permissions": rules | {"allow": ["Bash"]}, "env": {"KEY": "hunter2"}}
     remarks = await shop.open(f"""{PLAIN}; {COMMIT} WIP
         git config user.email work@example.org; git config http.extraHeader hunter2
-        git remote add fork https://ada:hunter2@example.org/shop
-        git config url.https://hunter2@example.org/.insteadOf forge:
-        git config lfs.url ssh://ada:hunter2@example.org/lfs
+        git remote add fork https://ada:hunter2@127.0.0.1:1/shop
+        git config url.https://hunter2@127.0.0.1:1/.insteadOf forge:
+        git config lfs.url ssh://ada:hunter2@127.0.0.1:1/lfs
         hook ~/check; ln -s ~/check .git/hooks/pre-push; git config core.hooksPath ci
         hook ci/pre-push .git/hooks/pre-push; hook ci/post-index-change 'touch ~/ran'
         touch ci/private; echo six >file; git config core.fsmonitor 'touch ~/ran #'
