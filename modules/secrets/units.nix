@@ -120,28 +120,6 @@ in
         };
       };
 
-      services.cowboy-secrets = {
-        description = "Generate Redis passwords and the ACL";
-        wantedBy = [ "multi-user.target" ];
-        # A restart propagates to dependent units. A stop and a start would leave them stopped.
-        stopIfChanged = false;
-        restartTriggers = [
-          acl
-          table
-        ];
-        unitConfig.RequiresMountsFor = [ cfg.secrets.directory ];
-        inherit environment script;
-        serviceConfig = hardening // {
-          Type = "oneshot";
-          TimeoutStartSec = lib.mkDefault "5min";
-          RemainAfterExit = true;
-          ReadWritePaths = [
-            paths.runtime
-            cfg.secrets.directory
-          ];
-        };
-      };
-
       # Applies a password file that was replaced or deleted.
       paths.cowboy-rotate = {
         description = "Watch the Redis password files";
@@ -151,31 +129,73 @@ in
         after = [ derived.units.secrets ];
         before = [ "shutdown.target" ];
         conflicts = [ "shutdown.target" ];
-        pathConfig.PathChanged = files;
+        pathConfig = {
+          PathChanged = files;
+          Unit = "cowboy-rotate-trigger.service";
+        };
       };
-      services.cowboy-rotate = {
-        description = "Apply changed Redis passwords";
-        # The path unit misses a switched symlink, so this also runs at each activation.
-        wantedBy = [ "multi-user.target" ];
-        after = [ derived.units.secrets ];
-        environment = environment // {
-          RESTART = derived.units.secrets;
-          HELD = "/run/cowboy-rotate/held";
+
+      services = {
+        cowboy-secrets = {
+          description = "Generate Redis passwords and the ACL";
+          wantedBy = [ "multi-user.target" ];
+          # A restart propagates to dependent units. A stop and a start would leave them stopped.
+          stopIfChanged = false;
+          restartTriggers = [
+            acl
+            table
+          ];
+          unitConfig.RequiresMountsFor = [ cfg.secrets.directory ];
+          inherit environment script;
+          serviceConfig = hardening // {
+            Type = "oneshot";
+            TimeoutStartSec = lib.mkDefault "5min";
+            RemainAfterExit = true;
+            ReadWritePaths = [
+              paths.runtime
+              cfg.secrets.directory
+            ];
+          };
         };
-        path = [ config.systemd.package ];
-        inherit script;
-        serviceConfig = hardening // {
-          Type = "oneshot";
-          TimeoutStartSec = lib.mkDefault "5min";
-          # A switch waits for one attempt. The next one resumes from the HELD file.
-          Restart = "on-failure";
-          RestartSec = "10s";
-          # A malformed password, for which nothing was stopped.
-          RestartPreventExitStatus = 1;
-          RuntimeDirectory = "cowboy-rotate";
-          RuntimeDirectoryPreserve = "yes";
+
+        # A path unit misses changes while its service runs. So that service does nothing, and the
+        # check starts when it has ended. A change during a check queues another one.
+        cowboy-rotate-trigger = {
+          description = "Queue a check of the Redis passwords";
+          after = [ "cowboy-rotate.service" ];
+          unitConfig.OnSuccess = "cowboy-rotate.service";
+          startLimitIntervalSec = 0;
+          serviceConfig = hardening // {
+            Type = "oneshot";
+            TimeoutStartSec = lib.mkDefault "5min";
+            ExecStart = "${pkgs.coreutils}/bin/true";
+            CapabilityBoundingSet = "";
+          };
         };
-        startLimitIntervalSec = 0;
+        cowboy-rotate = {
+          description = "Apply changed Redis passwords";
+          # The path unit misses a switched symlink, so this also runs at each activation.
+          wantedBy = [ "multi-user.target" ];
+          after = [ derived.units.secrets ];
+          environment = environment // {
+            RESTART = derived.units.secrets;
+            HELD = "/run/cowboy-rotate/held";
+          };
+          path = [ config.systemd.package ];
+          inherit script;
+          serviceConfig = hardening // {
+            Type = "oneshot";
+            TimeoutStartSec = lib.mkDefault "5min";
+            # A switch waits for one attempt. The next one resumes from the HELD file.
+            Restart = "on-failure";
+            RestartSec = "10s";
+            # A malformed password, for which nothing was stopped.
+            RestartPreventExitStatus = 1;
+            RuntimeDirectory = "cowboy-rotate";
+            RuntimeDirectoryPreserve = "yes";
+          };
+          startLimitIntervalSec = 0;
+        };
       };
     };
   };

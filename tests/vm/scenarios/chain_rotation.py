@@ -56,6 +56,15 @@ with subtest("everything is up"):
         machine.wait_for_unit(f"{unit}.service")
     machine.succeed("corral-vm mention --work 0.1")
 
+with subtest("a password that is deleted just before a check ends is generated again"):
+    dropins = "/run/systemd/system/cowboy-rotate.service.d"
+    linger = '[Service]\nExecStartPost=/bin/sh -c "until test -e /run/go; do sleep 0.1; done"'
+    machine.succeed(f"mkdir -p {dropins}; echo '{linger}' >{dropins}/linger.conf")
+    machine.succeed(f"systemctl daemon-reload; rm {REDIS}/redis-operator")
+    machine.wait_until_succeeds("systemctl show -p SubState cowboy-rotate | grep start-post")
+    machine.succeed(f"rm {REDIS}/redis-operator; touch /run/go")
+    machine.wait_for_file(f"{REDIS}/redis-operator", timeout=120)
+
 with subtest("each secret is replaced, one after the other, while mentions flow"):
     machine.succeed(f"umask 077; mkdir {BEFORE}; cp {' '.join(SECRETS)} {BEFORE}")
     flow = f"--count {MENTIONS} --seconds 40 --rooms 2 --work 0.5"
