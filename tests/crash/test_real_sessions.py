@@ -1,4 +1,4 @@
-"""The real adapters' sessions: a chosen effort, and a second program that has one open."""
+"""The real adapters' sessions: a chosen effort, a second program, and an updated adapter."""
 
 import shutil
 
@@ -49,3 +49,14 @@ async def test_a_codex_session_that_another_process_holds_is_kept(lab):
         reply = await phone.say("go on")
         assert reply.outcome == "completed"
         assert b"could not restore" not in reply.content
+
+
+async def test_a_session_of_the_oldest_claude_adapter_resumes_in_the_newest(lab):
+    async with house_with(runner_for(lab, "claude-oldest")) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = Chat(house)
+        await chat.say("WORD-heron")
+        (lab.root / "home-claude").symlink_to("home-claude-oldest")
+        await replace_runner(house, runner_for(lab, "claude"))
+        assert (await chat.say("Which word?")).content == b"remembered: heron"
