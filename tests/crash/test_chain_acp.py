@@ -247,15 +247,16 @@ async def test_commands_work_as_replies_and_an_error_keeps_the_text(room):
     assert "The first half is done." in (await room.final("send /compact"))["body"]
 
 
-async def test_the_oldest_question_gives_way_to_another_room():
+async def test_another_room_waits_for_an_open_question():
     class TightChain(AcpChain):
         runner_settings = (("processes_max", 1),)
 
     async with TightChain() as chain, NioPerson(chain.person.url, "ann") as person:
         first, second = [Room(person, await person.room(GHOST)) for _ in range(2)]
-        await first.ask("run evicted")
-        await first.question("evicted")
+        await first.ask("run safe")
+        question = await first.question("safe")
         await second.ask("hello")
+        await second.sees("open questions")
+        await first.answer(question, "yes")
         await second.final("echo: hello")
-        await first.final("another conversation needed the agent")
-        assert chain.runs("evicted") == 0
+        assert chain.runs("safe") == 1

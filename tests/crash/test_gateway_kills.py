@@ -17,7 +17,7 @@ from corral.core import crashpoints
 from corral.cowboy.control_socket import ask
 from corral.gateway import crashpoints as points
 from corral.gateway.domain import late_task_id
-from corral.local.servers.wait import until_async
+from corral.local.servers.wait import until_async, until_true
 from tests import suites
 from tests.contract.kit import AGENT, CAT, PAIRS, House
 from tests.harness.gateway_process import SOURCE, GatewayProcess
@@ -124,13 +124,14 @@ async def test_killed_when_an_overdue_task_has_ended(house: House, gateway: Gate
     await house.stop("runner")
     async with gateway.client() as agents:
         with running(gateway):
-            view = (await task_of(agents, message("hello"))).view
-            await until_async(lambda: is_in(agents, view, TaskState.WORKING), WAIT_S, "the agent")
+            await task_of(agents, message("hello"))
+            await until_true(lambda: is_published(house), WAIT_S, "the entry")
         gateway.environ["GATEWAY_TASK_TIMEOUT_S"] = "0.001"
         with running(gateway, points.SWEPT):
             await gateway.died()
         with running(gateway):
-            assert (await task_of(agents, message("hello"))).view.state is TaskState.FAILED
+            view = (await task_of(agents, message("hello"))).view
+            await until_async(lambda: is_in(agents, view, TaskState.FAILED), WAIT_S, "the timeout")
 
             async def is_cancelled() -> bool:  # the gateway trims the outbox as it reads
                 return (await house.counters(SOURCE)).get("cancelled") == 1
@@ -143,7 +144,7 @@ async def test_killed_after_requeueing_a_lost_entry(house: House, gateway: Gatew
     async with gateway.client() as agents:
         with running(gateway, points.REQUEUED):
             view = (await task_of(agents, message("hello"))).view
-            await until_async(lambda: is_in(agents, view, TaskState.WORKING), WAIT_S, "the entry")
+            await until_true(lambda: is_published(house), WAIT_S, "the entry")
             await house.admin("FLUSHALL")
             await gateway.died()
         await house.start("daemon")
@@ -171,6 +172,12 @@ async def test_killed_when_late_output_is_a_task(house: House, gateway: GatewayP
             await until_async(is_read, WAIT_S, "the entry to be read again")
             late = (await agents.get(AGENT, late_task_id(AGENT, late_id))).view
             assert (late.context_id, late.state, late.text) == ("c-1", TaskState.COMPLETED, "more")
+
+
+def is_published(house: House) -> bool:
+    [file] = (house.base / "gateway").rglob("gateway.db")
+    with contextlib.closing(sqlite3.connect(f"file:{file}?mode=ro", uri=True)) as conn:
+        return conn.execute("SELECT state FROM tasks").fetchall() == [("working",)]
 
 
 async def is_in(agents: HttpAgents, view: TaskView, state: TaskState) -> bool:

@@ -31,6 +31,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from corral.core.ids import digest, hex_id
+from corral.core.wire.waits import REPORT_FIELD
 from corral.cowboy import attachments
 
 
@@ -177,6 +178,7 @@ COST_FIELD = "corral_cost_micros"
 HEARD_FIELD = "corral_heard"  # only in the ledger: in the outbox, it is part of `content`
 WORK_FIELD = "corral_work"  # likewise: it follows the first paragraph of a notice
 CHAT_KEY = b"corral_chat"
+REPORT_KEY = REPORT_FIELD.encode()
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it
 LARGE_BYTES = 32 * 1024  # from this size, a message or reply counts against the byte limits
 _APPROVAL_KEY, _ATTACHMENTS_KEY = APPROVAL_FIELD.encode(), attachments.FIELD.encode()

@@ -63,6 +63,7 @@ class Turn:
     approval: bytes | None = None  # id of the permission request that this turn answers
     reply_fields: Mapping[str, bytes] | None = None  # added to the reply's outbox entry
     chat: bytes | None = None  # see `core.wire.chats`
+    wants_reports: bool = False  # see `engine.phases`
 
     @property
     def channel_key(self) -> bytes:

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral import __version__
-from corral.core.wire import a2a
+from corral.core.wire import a2a, waits
 from corral.core.wire.schedule_requests import CONTEXT_KEY
+from corral.gateway.domain import DAY_S, RESPONSE_MAX_BYTES
 
 _BEARER: Final = {"httpAuthSecurityScheme": {"scheme": "Bearer"}}
 _OLD_BEARER: Final = {"type": "http", "scheme": "bearer"}
@@ -22,6 +23,7 @@ class Profile:
     schedule_tool: bool = False
     shared_files: bool = False
     approval_timeout_s: float | None = None
+    prompt_max_bytes: int | None = None
 
 
 def build_card(
@@ -31,6 +33,7 @@ def build_card(
     retention_s: int,
     description: str = "",
     profile: Profile | None = None,
+    wait_timeout_s: float = DAY_S,
 ) -> dict[str, Any]:
     """Return the card of the agent served at `url`, which keeps message ids for `retention_s`."""
     profile = profile or Profile()
@@ -45,13 +48,7 @@ def build_card(
     about = "A message's metadata can describe its chat: `place`, `group`, `admin`, `unprompted`."
     shared = {a2a.SHARED_FILES_PARAMETER: profile.shared_files}
     extensions.append(_build_extension(a2a.CHAT_URI, about, shared))
-    timeouts = {
-        a2a.TURN_TIMEOUT_PARAMETER: profile.turn_timeout_s,
-        a2a.APPROVAL_TIMEOUT_PARAMETER: profile.approval_timeout_s,
-    }
-    if known := {name: seconds for name, seconds in timeouts.items() if seconds}:
-        about = "How long the agent may work on one message, and wait for an answer."
-        extensions.append(_build_extension(a2a.TURN_TIMEOUT_URI, about, known))
+    extensions += _describe_limits(profile, wait_timeout_s)
     if profile.schedule_tool:
         about = "The agent uses the sender's time zone and schedules, from a message's metadata."
         extensions.append(_build_extension(CONTEXT_KEY, about, {}))
@@ -79,6 +76,25 @@ def build_card(
         "protocolVersion": "0.3.0",
         "security": [{"bearer": []}],
     }
+
+
+def _describe_limits(profile: Profile, wait_timeout_s: float) -> list[dict[str, Any]]:
+    about = "A task is `submitted` until its turn starts. The agent's runner times the turn."
+    waiting = {waits.WAIT_TIMEOUT_PARAMETER: wait_timeout_s}
+    extensions = [_build_extension(waits.WAITING_URI, about, waiting)]
+    sizes = {a2a.RESPONSE_MAX_PARAMETER: RESPONSE_MAX_BYTES}
+    if profile.prompt_max_bytes:
+        sizes[a2a.PROMPT_MAX_PARAMETER] = profile.prompt_max_bytes
+    about = "The size of response that a client should accept, and the agent's limit for a prompt."
+    extensions.append(_build_extension(a2a.SIZES_URI, about, sizes))
+    timeouts = {
+        a2a.TURN_TIMEOUT_PARAMETER: profile.turn_timeout_s,
+        a2a.APPROVAL_TIMEOUT_PARAMETER: profile.approval_timeout_s,
+    }
+    if known := {name: seconds for name, seconds in timeouts.items() if seconds}:
+        about = "How long the agent may work on one message, and wait for an answer."
+        extensions.append(_build_extension(a2a.TURN_TIMEOUT_URI, about, known))
+    return extensions
 
 
 def without_old_fields(document: Mapping[str, Any]) -> dict[str, Any]:

@@ -11,8 +11,9 @@
 | `rejected` | |
 
 A task is `submitted` once its message is committed, and `working` once the message is in the
-agent's inbox. Answering a question makes it `submitted` again. An expired approval request fails
-it. A reply that arrives in a terminal state is recorded but not shown.
+agent's inbox. Clients see `submitted` until cowboy reports that the turn has started. Answering a
+question makes it `submitted` again. An expired approval request fails it. A reply that arrives in
+a terminal state is recorded but not shown.
 """
 
 import hmac
@@ -23,12 +24,17 @@ from typing import Final
 
 from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
+from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.chats import Chat
+from corral.core.wire.waits import STARTED, Stopped, Wait, parse_wait
 
 _SEALED: Final = b"key1"  # starts a keyed fingerprint
 DAY_S: Final = 86_400
 ATTACHMENTS_MAX_BYTES: Final = 8 * 1024 * 1024  # the most that cowboy accepts
 INBOX_MAX_BYTES: Final = 24 * 1024 * 1024
+RESPONSE_MAX_BYTES: Final = 2 * ATTACHMENTS_MAX_BYTES  # what a client should accept
+UNANSWERED: Final = "The agent did not reply in time. A later reply will not be shown."
+UNSTARTED: Final = f"The agent did not get to this request in time. {NOTHING_RAN}"
 
 
 class State(StrEnum):
@@ -110,6 +116,21 @@ class Task:
     notice: str = ""  # the outcome, if the task failed without the agent saying so
     cost_micros: int = 0  # of all its turns, as the agent reported it
     cost_pending: bool = False  # it has ended, but its last turn has not
+    phase: str = ""  # while working: a `Wait`, or `STARTED`
+    stopped: Stopped | None = None  # after a cancellation or a timeout
+
+    @property
+    def waits_for(self) -> Wait | None:
+        return find_wait(self.state, self.phase)
+
+
+def find_wait(state: State, phase: str) -> Wait | None:
+    """Return what keeps a task's turn from starting."""
+    if state is State.SUBMITTED:
+        return Wait.DELIVERY
+    if state is not State.WORKING or phase in {"", STARTED}:
+        return None
+    return parse_wait(phase)
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +185,8 @@ class Answer:
     cost_micros: int = 0
     late: bool = False  # then `entry_key` is its turn id, and `task_id` the task that it follows
     user: str = ""  # whom late output is for
+    phase: str = ""  # set if the entry only reports a wait or the start
+    stopped: Stopped | None = None  # of a cancelled turn
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,8 @@
 | delete content | `content_kept_s` after the client first read the result |
 | delete the task and its ids | `retention_s` after it finished |
 
-The agent receives a cancellation for each task that times out.
+The agent receives a cancellation for each task that times out. The task fails when cowboy confirms
+it, or after `STOP_WAIT_S`. Time in which the machine sleeps counts only for questions.
 """
 
 import sqlite3
@@ -15,9 +16,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.core.sqlite import load_sql
+from corral.core.system.suspend import Sleep
 from corral.core.wire.decisions import CLOSED, EXPIRED
+from corral.core.wire.waits import STARTED, STOP_WAIT_S
 from corral.gateway import store
-from corral.gateway.domain import Limits, State
+from corral.gateway.domain import UNANSWERED, Limits, State
 
 ANSWERS_KEPT_S: Final = 86_400.0  # by then the outbox entries are trimmed
 BATCH: Final = 200
@@ -25,7 +28,6 @@ BATCH: Final = 200
 SQL: Final = load_sql("corral.gateway", "sql/upkeep.sql")
 _CLEAR: Final = ("delete_attachments", "clear_messages", "clear_task")
 _DELETE: Final = ("forget_late", "delete_attachments", "forget_messages", "forget_task")
-UNANSWERED: Final = "The agent did not reply in time. A later reply will not be shown."
 UNASKED: Final = "The question was not answered in time."
 DENIED: Final = CLOSED.format(reason=EXPIRED)
 
@@ -38,6 +40,8 @@ class SweepResult:
     cleared: int = 0
     forgotten: int = 0
     answers: int = 0
+    stopping: int = 0  # overdue tasks that wait for cowboy's confirmation
+    unconfirmed: int = 0  # of `ended`: an earlier sweep counted them as `stopping`
 
     def __add__(self, other: "SweepResult") -> "SweepResult":
         return SweepResult(
@@ -45,18 +49,28 @@ class SweepResult:
             self.cleared + other.cleared,
             self.forgotten + other.forgotten,
             self.answers + other.answers,
+            self.stopping + other.stopping,
+            self.unconfirmed + other.unconfirmed,
         )
+
+    @property
+    def timed_out(self) -> int:
+        return len(self.ended) + self.stopping - self.unconfirmed
 
     @property
     def more(self) -> bool:
         """Whether another sweep may find more rows."""
-        return max(len(self.ended), self.cleared, self.forgotten, self.answers) >= BATCH
+        return (
+            max(len(self.ended) + self.stopping, self.cleared, self.forgotten, self.answers)
+            >= BATCH
+        )
 
 
 def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> SweepResult:
     """Time out and purge at most `BATCH` rows of each kind."""
-    return SweepResult(
-        ended=_fail_expired_approvals(conn, now_ms) + _time_out_tasks(conn, limits, now_ms),
+    expired = SweepResult(_fail_expired_approvals(conn, now_ms))
+    expired += _time_out_tasks(conn, limits, now_ms)
+    return expired + SweepResult(
         cleared=_purge(conn, "to_clear", _CLEAR, _cutoff_ms(now_ms, limits.content_kept_s)),
         forgotten=_purge(conn, "to_forget", _DELETE, _cutoff_ms(now_ms, limits.retention_s)),
         answers=conn.execute(
@@ -64,6 +78,11 @@ def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> SweepResult:
             {"before_ms": _cutoff_ms(now_ms, ANSWERS_KEPT_S), "count": BATCH},
         ).rowcount,
     )
+
+
+def discount_sleep(conn: sqlite3.Connection, sleep: Sleep) -> None:
+    """Move the clocks of waiting and running tasks past a time in which the machine slept."""
+    conn.execute(SQL["discount_sleep"], sleep._asdict())
 
 
 def _cutoff_ms(now_ms: int, seconds: float) -> int:
@@ -77,19 +96,28 @@ def _fail_expired_approvals(conn: sqlite3.Connection, now_ms: int) -> tuple[str,
     return tuple(row[0] for row in rows)
 
 
-def _time_out_tasks(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> tuple[str, ...]:
+def _time_out_tasks(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> SweepResult:
     values = {
         "task_before_ms": _cutoff_ms(now_ms, limits.task_timeout_s),
         "input_before_ms": _cutoff_ms(now_ms, limits.input_timeout_s),
+        "stop_before_ms": _cutoff_ms(now_ms, STOP_WAIT_S),
         "count": BATCH,
     }
-    overdue = [row[0] for row in conn.execute(SQL["overdue"], values).fetchall()]
-    for task_id in overdue:
-        row = store.task_row(conn, task_id)
+    overdue = [
+        store.task_row(conn, row[0]) for row in conn.execute(SQL["overdue"], values).fetchall()
+    ]
+    overdue.sort(key=lambda row: row["phase"] == STARTED)  # stopping one must not start the next
+    ended = []
+    unconfirmed = 0
+    for row in overdue:
+        if store.request_stop(conn, row, now_ms):
+            continue
+        ended.append(row["task_id"])
+        unconfirmed += bool(row["stop"])
         is_question = row["state"] == State.INPUT_REQUIRED
         state, text = (State.CANCELED, UNASKED) if is_question else (State.FAILED, UNANSWERED)
         store.end_task(conn, row, state, text, now_ms)
-    return tuple(overdue)
+    return SweepResult(tuple(ended), stopping=len(overdue) - len(ended), unconfirmed=unconfirmed)
 
 
 def mark_read(conn: sqlite3.Connection, task_id: str, now_ms: int) -> None:

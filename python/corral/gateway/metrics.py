@@ -111,7 +111,7 @@ class GatewayMetrics:
         self._counters["unauthorized"].inc()
 
     def count_sweep(self, done: expiry.SweepResult) -> None:
-        self._counters["overdue"].inc(len(done.ended))
+        self._counters["overdue"].inc(done.timed_out)
         self._counters["cleared"].inc(done.cleared)
         self._counters["forgotten"].inc(done.forgotten)
 

@@ -26,7 +26,7 @@ from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, UnavailableError
 from corral.core.redis.connection import ClusterError, ReplicaAck
-from corral.core.wire import a2a
+from corral.core.wire import a2a, waits
 from corral.gateway import attachments, crashpoints, domain
 from corral.gateway.domain import Answer, Delivery, State
 from corral.gateway.redis_connection import Stream, connect, reraise_cancellation, run_command
@@ -281,7 +281,7 @@ def inbox_fields(delivery: Delivery) -> list[str]:
     if delivery.kind == "cancel":
         fields |= {"kind": "cancel", "cancels": delivery.message_key}
     else:
-        fields |= {"content": delivery.text}
+        fields |= {"content": delivery.text, waits.REPORT_FIELD: "1"}
         if task.state is State.WORKING:  # it was published before
             fields["corral_resent"] = "1"
         if delivery.user:
@@ -326,7 +326,13 @@ def parse_outbox_entry(
         answer = replace(answer, late=True, user=text(b"sender"))
     if is_held:
         return replace(answer, notice=a2a.HELD_OUTCOME)
+    if state is State.CANCELED:
+        started = number(waits.STARTS_FIELD.encode()) != 0
+        answer = replace(answer, stopped=waits.Stopped(started, text(waits.ACTIONS_FIELD.encode())))
     if state is State.WORKING:
+        if phase := text(waits.PHASE_FIELD.encode()):
+            known = phase if phase == waits.STARTED else waits.parse_wait(phase).value
+            return replace(answer, phase=known)
         answer = replace(answer, approval=text(b"corral_withdrawn"))
         return replace(answer, text=text(b"corral_activity"), partial=answer.text)
     if state is State.INPUT_REQUIRED:

@@ -145,6 +145,7 @@ class Server:
             retention_s=self._gateway.limits.retention_s,
             description=self._agents[agent],
             profile=self._profiles.get(agent),
+            wait_timeout_s=self._gateway.limits.task_timeout_s,
         )
         strict = _version(request).startswith("1.")
         body = json.dumps(card.without_old_fields(document) if strict else document)

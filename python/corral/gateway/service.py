@@ -7,6 +7,7 @@ import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Self, TypeVar
@@ -16,6 +17,7 @@ from corral.core.clock import Clock, SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteReader
+from corral.core.system.suspend import SleepLog
 from corral.gateway import crashpoints, domain, expiry, late, store
 from corral.gateway.domain import Answer, Delivery, Limits, Send, State, Task
 from corral.gateway.metrics import TaskCounts, count_tasks
@@ -46,6 +48,7 @@ class Gateway:
         self.limits = limits or Limits()
         self.clock = clock or SystemClock()
         self.late_results: Counter[tuple[str, late.Result]] = Counter()  # by agent
+        self._sleep_log = SleepLog(self.clock)
         self._writer = store.open_writer(path)
         self._reader = SqliteReader(path)
         self._watchers: defaultdict[str, set[asyncio.Event]] = defaultdict(set)
@@ -245,11 +248,15 @@ class Gateway:
         """Time out overdue tasks and purge expired ones."""
         total = expiry.SweepResult()
         while True:
+            now_ms = self._sleep_log.observe()
+            while sleeps := self._sleep_log.sleeps:
+                await self._writer.submit(partial(expiry.discount_sleep, sleep=sleeps[0]))
+                sleeps.popleft()
             done = await self._writer.submit(
-                lambda conn: expiry.sweep(conn, self.limits, self.clock.wall_ms())
+                partial(expiry.sweep, limits=self.limits, now_ms=now_ms)
             )
             crashpoint(crashpoints.SWEPT)
-            if done.ended:
+            if done.ended or done.stopping:
                 self._wake_publishers()
             for task_id in done.ended:
                 self._notify_change(task_id)

@@ -66,6 +66,9 @@ class AgentEntry(BaseModel):
         le=YEAR_S,
         description="How long its questions wait, stated in the card.",
     )
+    prompt_max_bytes: int | None = Field(
+        default=None, gt=0, description="The largest message that it accepts, stated in the card."
+    )
     schedule_tool: bool = Field(
         default=False, description="Ask the bridge for the sender's time zone and schedules."
     )
@@ -232,7 +235,11 @@ class GatewaySettings(RedisSettings):
             skill.model_dump() | {"tags": skill.tags or (skill.id,)} for skill in entry.skills
         ]
         profile = Profile(skills, entry.turn_timeout_s, shared_files=entry.shared_files)
-        profile = replace(profile, approval_timeout_s=entry.approval_timeout_s)
+        profile = replace(
+            profile,
+            approval_timeout_s=entry.approval_timeout_s,
+            prompt_max_bytes=entry.prompt_max_bytes,
+        )
         if self.attachments_max_bytes:
             return replace(profile, schedule_tool=entry.schedule_tool)
         return replace(profile, input_modes=("text/plain",))

@@ -14,6 +14,7 @@ from typing import Any, Final
 from corral.core.errors import CorralError, GuardError
 from corral.core.sqlite import SqliteReader, SqliteWriter, load_sql, migrations
 from corral.core.sqlite.files import Schema
+from corral.core.wire.waits import NOT_STARTED_OUTCOME, STARTED, Stopped, Wait
 from corral.gateway import domain
 from corral.gateway.attachments import join_encoded
 from corral.gateway.domain import Answer, Delivery, Limits, Message, Send, State, Task
@@ -41,6 +42,8 @@ REPUBLISH_MAX_AGE_MS: Final = 23 * 3_600_000
 # A page token is the decimal number _TOKEN_BASE + changed_at_ms * _ROW_IDS + row id.
 _TOKEN_BASE: Final = 10**27
 _ROW_IDS: Final = 10**12
+_STOP_REQUESTED: Final = "requested"
+_EXPIRED: Final = "expired"
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,14 +196,58 @@ def end_task(
     conn: sqlite3.Connection, row: sqlite3.Row, state: State, text: str, now_ms: int
 ) -> None:
     """Finish a task without the agent: drop unsent messages, and cancel those possibly sent."""
-    _transition(conn, row, state, text, now_ms, "expired" if state is State.FAILED else "")
     untaken = conn.execute(_SQL["delete_untaken"], {"task": row["id"]}).rowcount
     messages = _fetch_all(conn, "messages", _history_query(row))
-    if untaken < len(messages):  # the agent may have received a message
-        values = {"task": row["id"], "kind": "cancel", "message": None}
-        conn.execute(_SQL["insert_delivery"], values)
-        if not untaken and row["state"] != State.INPUT_REQUIRED:
-            conn.execute(_SQL["expect_cost"], {"task": row["id"]})
+    is_unsent = untaken >= len(messages)
+    if is_unsent and state is State.FAILED:
+        _fail_stopped(conn, row, Stopped(started=False), now_ms)
+        return
+    _transition(conn, row, state, text, now_ms, _EXPIRED if state is State.FAILED else "")
+    if is_unsent:
+        _record_stop(conn, row, Stopped(started=False))
+        return
+    _queue_cancellation(conn, row)
+    if not untaken and row["state"] != State.INPUT_REQUIRED:
+        conn.execute(_SQL["expect_cost"], {"task": row["id"]})
+
+
+def request_stop(conn: sqlite3.Connection, row: sqlite3.Row, now_ms: int) -> bool:
+    """Cancel an overdue task's turn, and leave the task open for cowboy to say what was done.
+
+    Return False if that was already tried, or if cowboy has never reported on the turn.
+    """
+    if row["state"] != State.WORKING or row["stop"] or row["phase"] in {"", Wait.INBOX}:
+        return False
+    conn.execute(_SQL["request_stop"], {"task": row["id"], "now_ms": now_ms})
+    _queue_cancellation(conn, row)
+    return True
+
+
+def _queue_cancellation(conn: sqlite3.Connection, row: sqlite3.Row) -> None:
+    conn.execute(_SQL["insert_delivery"], {"task": row["id"], "kind": "cancel", "message": None})
+
+
+def _fail_stopped(
+    conn: sqlite3.Connection, row: sqlite3.Row, stopped: Stopped, now_ms: int
+) -> None:
+    if stopped.started:
+        text = f"{domain.UNANSWERED}\n\n{stopped.actions}".strip()
+        _transition(conn, row, State.FAILED, text, now_ms, _EXPIRED)
+    else:
+        _transition(conn, row, State.FAILED, domain.UNSTARTED, now_ms, NOT_STARTED_OUTCOME)
+    _record_stop(conn, row, stopped)
+
+
+def _record_stop(conn: sqlite3.Connection, row: sqlite3.Row, stopped: Stopped) -> None:
+    stop = STARTED if stopped.started else NOT_STARTED_OUTCOME
+    conn.execute(_SQL["record_stop"], {"task": row["id"], "stop": stop, "actions": stopped.actions})
+
+
+def _describe_stop(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer) -> Stopped:
+    """Widen the report on a turn to its task, which has run if it ever asked a question."""
+    stopped = answer.stopped or Stopped(started=True)
+    has_earlier_turn = len(_fetch_all(conn, "messages", _history_query(row))) > 1
+    return Stopped(stopped.started or has_earlier_turn, domain.storable(stopped.actions))
 
 
 # ---- publishing and agent replies -------------------------------------------------------------
@@ -328,7 +375,7 @@ def mark_published(
     }  # fmt: skip
     conn.execute(_SQL["record_entry"], values)
     if delivery.kind == "message" and row["state"] == State.SUBMITTED:
-        _transition(conn, row, State.WORKING, "", now_ms)
+        _transition(conn, row, State.WORKING, "", now_ms, phase=Wait.INBOX)
 
 
 def apply_answer(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
@@ -376,11 +423,40 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
     if not progress and (row["cost_pending"] or (accepted and answer.cost_micros)):
         conn.execute(_SQL["add_cost"], {"task": row["id"], "cost_micros": answer.cost_micros})
     if not accepted:
+        if answer.stopped and row["cost_pending"]:
+            _record_stop(conn, row, _describe_stop(conn, row, answer))
         if not progress:
             values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
             conn.execute(_SQL["insert_late"], values)
         return False
-    _transition(conn, row, answer.state, answer.text, now_ms, answer.notice)
+    if row["stop"] == _STOP_REQUESTED:
+        if progress:
+            return False
+        if answer.state in {State.CANCELED, State.INPUT_REQUIRED}:  # the question is withdrawn
+            _fail_stopped(conn, row, _describe_stop(conn, row, answer), now_ms)
+            return True
+    if answer.phase:
+        return _apply_phase(conn, row, answer.phase, now_ms)
+    _store_answer(conn, row, answer, now_ms)
+    return True
+
+
+def _apply_phase(conn: sqlite3.Connection, row: sqlite3.Row, phase: str, now_ms: int) -> bool:
+    """Apply a report of a wait or of the start. cowboy repeats them."""
+    is_published = row["state"] == State.WORKING
+    if is_published and row["phase"] == phase and not row["notice"]:
+        return False
+    if is_published and STARTED not in {phase, row["phase"]}:
+        conn.execute(_SQL["change_wait"], {"task": row["id"], "phase": phase})
+    else:
+        _transition(conn, row, State.WORKING, "", now_ms, phase=phase)
+    return True
+
+
+def _store_answer(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> None:
+    progress = answer.state is State.WORKING
+    phase = STARTED if progress else ""
+    _transition(conn, row, answer.state, answer.text, now_ms, answer.notice, phase=phase)
     if answer.partial or answer.approval:
         values = {
             "task": row["id"], "partial": answer.partial, "approval": answer.approval,
@@ -395,7 +471,6 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
             "approval": "", "now_ms": now_ms,
         }  # fmt: skip
         _insert_message(conn, values, answer.attachments)
-    return True
 
 
 def _close_withdrawn_question(
@@ -502,17 +577,25 @@ def task_row(conn: sqlite3.Connection, task_id: str) -> sqlite3.Row:
 
 
 def _transition(
-    conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_ms: int, notice: str = ""
+    conn: sqlite3.Connection,
+    row: sqlite3.Row,
+    to: State,
+    text: str,
+    now_ms: int,
+    notice: str = "",
+    *,
+    phase: str = "",
 ) -> None:
     values = {
         "task": row["id"], "from": row["state"], "generation": row["generation"],
-        "to": to.value, "text": text, "notice": notice, "now_ms": now_ms,
+        "to": to.value, "text": text, "notice": notice, "phase": str(phase), "now_ms": now_ms,
     }  # fmt: skip
     if conn.execute(_SQL["move"], values).rowcount != 1:
         raise GuardError(f"the task was not {row['state']} any more", ids=_ids(row))
 
 
 def _task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
+    is_stopped = row["stop"] in {STARTED, NOT_STARTED_OUTCOME}
     return Task(
         task_id=row["task_id"],
         agent=row["agent"],
@@ -531,6 +614,8 @@ def _task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         notice=row["notice"],
         cost_micros=row["cost_micros"],
         cost_pending=bool(row["cost_pending"]),
+        phase=row["phase"],
+        stopped=Stopped(row["stop"] == STARTED, row["actions"]) if is_stopped else None,
     )
 
 

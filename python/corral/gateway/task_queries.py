@@ -5,7 +5,8 @@ from typing import Any, Final
 
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader
-from corral.gateway.domain import ENDED, State
+from corral.core.wire.waits import TEXTS
+from corral.gateway.domain import ENDED, State, find_wait
 from corral.gateway.expiry import SQL
 from corral.gateway.store import entry_key_of
 
@@ -63,6 +64,7 @@ def _task_summary(row: sqlite3.Row, now_ms: int) -> Row:
         "changed_at_ms", "read_at_ms",
     )  # fmt: skip
     summary = {name: row[name] for name in names}
+    summary["waits_for"] = find_wait(State(row["state"]), row["phase"])
     summary["content_kept"] = not row["cleared"]
     summary["age_s"] = max(0.0, (now_ms - row["created_at_ms"]) / 1000)
     return summary
@@ -96,6 +98,8 @@ def explain_task(row: Row) -> list[str]:
             else "The message is not published yet: nothing of it was executed."
         )
     elif state is State.WORKING:
+        if wait := row.get("waits_for"):
+            lines.append(TEXTS[wait])
         lines.append(f"The message is published. Next: cowboy explain {row['agent']} ENTRY")
     if "cancel" in taken:
         lines.append("The cancellation is not published yet.")

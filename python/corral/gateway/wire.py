@@ -4,13 +4,13 @@ Throughout, `old` selects the 0.3 format.
 """
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
 
 from corral.core.text import has_control, is_storable
-from corral.core.wire import a2a, chats
+from corral.core.wire import a2a, chats, waits
 from corral.core.wire.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
 from corral.core.wire.decisions import APPROVAL_KEY as APPROVAL_KEY  # noqa: PLC0414  re-exported
 from corral.core.wire.schedule_requests import CONTEXT_KEY
@@ -341,16 +341,26 @@ def build_task(task: Task, *, old: bool, history: int, artifacts: bool = True) -
     }  # fmt: skip
     if artifacts and (results := _build_artifacts(task, old=old)):
         result["artifacts"] = results
-    if task.cost_micros or task.cost_pending:
-        cost: dict[str, float] = {"amount": task.cost_micros / 1_000_000}
-        if task.cost_pending:
-            cost["pending"] = True
-        result["metadata"] = {a2a.COST_KEY: cost}
+    if metadata := _build_metadata(task):
+        result["metadata"] = metadata
     if history and task.messages:
         result["history"] = [
             _build_message(task, message, old=old) for message in task.messages[-history:]
         ]
     return result | ({"kind": "task"} if old else {})
+
+
+def _build_metadata(task: Task) -> dict[str, Any]:
+    metadata: dict[str, Any] = {}
+    if task.cost_micros or task.cost_pending:
+        metadata[a2a.COST_KEY] = {"amount": task.cost_micros / 1_000_000}
+        if task.cost_pending:
+            metadata[a2a.COST_KEY]["pending"] = True
+    if wait := task.waits_for:
+        metadata[waits.WAITING_URI] = {"for": wait.value}
+    if task.stopped:
+        metadata[waits.STOPPED_KEY] = asdict(task.stopped)
+    return metadata
 
 
 def build_late_page(tasks: list[LateTask], listing: Listing) -> dict[str, Any]:
@@ -413,7 +423,7 @@ def build_events(
         else {"artifactUpdate": ids | update}
         for update in updates
     ]
-    if last or (task.state, task.text) != (before.state, before.text):
+    if last or _show_status(task) != _show_status(before):
         stream.append(build_status_event(replace(task, text="") if in_artifact else task, call))
     return stream
 
@@ -424,20 +434,32 @@ def build_status_event(task: Task, call: Call) -> dict[str, Any]:
         "taskId": task.task_id, "contextId": task.context_id,
         "status": _build_status(task, old=call.old),
     }  # fmt: skip
+    if task.waits_for:
+        update["metadata"] = _build_metadata(task)
     if call.old:
         return update | {"kind": "status-update", "final": task.state in domain.RESTING}
     return {"statusUpdate": update}
 
 
+def _show_status(task: Task) -> tuple[State, str]:
+    """Return the state and text that clients see. The waits of every task have no text."""
+    wait = task.waits_for
+    if wait is None:
+        return task.state, task.text
+    is_routine = wait in {waits.Wait.DELIVERY, waits.Wait.INBOX}
+    return State.SUBMITTED, "" if is_routine else waits.TEXTS[wait]
+
+
 def _build_status(task: Task, *, old: bool) -> dict[str, Any]:
+    state, text = _show_status(task)
     status: dict[str, Any] = {
-        "state": task.state.value if old else f"TASK_STATE_{task.state.name}",
+        "state": state.value if old else f"TASK_STATE_{state.name}",
         "timestamp": _format_timestamp(task.changed_at_ms),
     }
     attached = b"" if task.state is State.COMPLETED else task.attachments
-    if task.text or attached:
+    if text or attached:
         ident = domain.status_id(task.task_id, task.generation)
-        message = Message(ident, "agent", task.text, task.changed_at_ms, attached)
+        message = Message(ident, "agent", text, task.changed_at_ms, attached)
         status["message"] = _build_message(task, message, old=old)
         if task.approval:
             status["message"]["metadata"] = {APPROVAL_KEY: {"id": task.approval}}

@@ -204,6 +204,8 @@ async def test_progress_is_streamed_and_the_reply_completes_it(ends):
     entry = await ends.inbox()
     async with ends.post("SubscribeToTask", id=task["id"]) as stream:
         await next_event(stream)
+        await ends.outbox(entry, "progress", "", corral_phase="started")
+        assert (await next_event(stream))["statusUpdate"]["status"]["state"].endswith("WORKING")
         await ends.outbox(entry, "progress", "The cap")
         assert chunk(await next_event(stream)) == ("The cap", False, False)
         polled = await ends.outbox(entry, "progress", "The capital", corral_activity="Search")
@@ -320,7 +322,7 @@ async def test_a_canceled_task_expects_the_cost_of_its_turn(ends):
     assert canceled["metadata"] == {COST_KEY: {"amount": 0, "pending": True}}
     for _ in range(2):  # a Redis failover can repeat a notice
         ended = await ends.outbox(entry, "cancelled", corral_cost_micros=250_000)
-        assert ended["metadata"] == {COST_KEY: {"amount": 0.25}}
+        assert ended["metadata"][COST_KEY] == {"amount": 0.25}
 
 
 @pytest.mark.suite("quick")

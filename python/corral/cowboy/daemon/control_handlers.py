@@ -338,14 +338,14 @@ class ControlHandlers:
         engine, session = self._daemon.engines[name], self._daemon.sessions[name]
         open_turns = engine.machine.turns
         oldest = open_turns.oldest_unanswered()
-        age_ms = engine.shared.clock.wall_ms() - oldest.received_at_ms if oldest else 0
+        age_ms = engine.shared.sleep_log.measure_awake_ms(oldest.received_at_ms) if oldest else 0
         poll_age_s = self._poll_age_s(session)
         turns = list(open_turns.open.values())
         return {
             "open_turns": len(turns) + sum(open_turns.parked.values()),
             "parked_turns": sum(open_turns.parked.values()),
             "unanswered_turns": sum(t.ack == "acked" and not t.terminal for t in turns),
-            "oldest_unanswered_seconds": max(age_ms, 0) / 1000,
+            "oldest_unanswered_seconds": age_ms / 1000,
             "last_poll_age_seconds": -1.0 if poll_age_s is None else poll_age_s,
             "healthy": float(not self._health(engine, session)[1]),
             "backlog_max": engine.config.backlog_max,

@@ -5,6 +5,7 @@ Queries use their own SQLite connection, so they never delay a commit.
 
 import asyncio
 import importlib
+import json
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
@@ -12,6 +13,7 @@ from typing import Any, Final
 from corral.core.diagnosis import listing
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader, load_sql
+from corral.core.wire.waits import Wait
 from corral.cowboy.daemon.control_handlers import ControlHandlers, describe_turn
 from corral.cowboy.daemon.state import LedgerState
 from corral.cowboy.domain import State, classify_id, message_key, pack_id, parse_turn_id
@@ -111,9 +113,19 @@ class LookupHandlers:
         """Answer a `listing.Query` about this agent's turns."""
         query, agent = listing.Query.parse(request.get("query")), self._daemon.agent
         blocked = self._operations.list_blocked()
+        engines = list(self._daemon.engines.values())
+        sleep_log = engines[0].shared.sleep_log
+        waits = [item for engine in engines for item in list(engine.machine.turns.waits.items())]
         async with await self._open_reader() as reader:
             found = await listing.read_requests(
-                reader, LISTING, replace(query, blocked=blocked), f"cowboy {agent}", name=agent
+                reader,
+                LISTING,
+                replace(query, blocked=blocked),
+                f"cowboy {agent}",
+                name=agent,
+                queued=json.dumps([row for row, wait in waits if wait is not Wait.AGENT]),
+                stalled_ms=sleep_log.stretch_ms(listing.STALLED_MS),
+                overdue_ms=sleep_log.stretch_ms(listing.OVERDUE_MS),
             )
         return found | {"blocked": [f"{agent}.{source}" for source in blocked]}
 

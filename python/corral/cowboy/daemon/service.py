@@ -205,6 +205,7 @@ class Daemon:
 
     def _build_prepare_request(self, machine: TurnMachine, turn: Turn) -> PrepareRequest:
         started_ms = turn.started_at_ms  # set only when the wake of a live session is repeated
+        sleep_log = self.engines[machine.source].shared.sleep_log
         return PrepareRequest(
             turn.id,
             turn.attempt,
@@ -216,7 +217,7 @@ class Daemon:
             session_id(machine.agent, machine.source, turn.channel or b""),
             turn.starts > (0 if started_ms is None else 1),
             turn.traceparent,
-            0 if started_ms is None else max(self.clock.wall_ms() - started_ms, 1),
+            0 if started_ms is None else max(sleep_log.measure_awake_ms(started_ms), 1),
             turn.attachments,
             turn.approval,
             turn.thread,

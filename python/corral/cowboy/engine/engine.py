@@ -10,18 +10,22 @@ import math
 import sqlite3
 from collections import deque
 from collections.abc import Sequence
+from itertools import islice
 
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, StorageError, UnavailableError, UsageError
+from corral.core.wire.waits import STARTED, Wait
 from corral.cowboy import crashpoints
 from corral.cowboy.config import EchoRunner, SourceConfig
 from corral.cowboy.domain import ZERO_ID, State, next_id, parse_turn_id, previous_id
 from corral.cowboy.engine import late_turns
 from corral.cowboy.engine.intake import Intake
 from corral.cowboy.engine.machine import TurnMachine
+from corral.cowboy.engine.open_turns import CONTENT_MAX_BYTES
 from corral.cowboy.engine.outgoing import Outgoing
+from corral.cowboy.engine.phases import Phases
 from corral.cowboy.engine.store import Note, Position, SourceLedger
 from corral.cowboy.engine.tick import Command, Event, Shared, Tick
 from corral.cowboy.runner.protocol import (
@@ -39,7 +43,6 @@ from corral.cowboy.turn import Turn
 PURGE_ROWS = 1_000  # rows scanned per purge
 PURGE_INTERVAL_MS = 1_000
 PURGE_PASS_INTERVAL_MS = 60_000
-CONTENT_MAX_BYTES = 48 * 1024 * 1024  # of large messages in memory; then reading pauses
 UNSENT_MAX_BYTES = 16 * 1024 * 1024  # of large replies that wait for Redis; then no run starts
 PREPARE_MAX_BYTES = 4 * 1024 * 1024  # sent to the runner by one tick, plus one turn
 PREPARE_DELAY_MS = 200  # for the turns beyond that
@@ -92,6 +95,7 @@ class Engine:
             self.shared.agent, self.name, self.config, slots_left=self._slots_left
         )
         self.intake = Intake(self.machine)
+        self._phases = Phases(self.machine.turns)
 
     def _slots_left(self) -> int:
         """Return the slots that the agent's limit leaves to this source.
@@ -162,6 +166,9 @@ class Engine:
                 self.post(lambda: self.machine.on_finished(turn, attempt, result))
             case Progress(turn, withdrawn=approval) if approval and self.verified:
                 self.post(lambda: self._report_withdrawal(turn, approval))
+            case Progress(turn, attempt, phase=wake_phase) if wake_phase:
+                if self.verified or wake_phase == STARTED:  # the runner repeats a wait
+                    self.post(lambda: self.machine.on_wake_phase(turn, attempt, wake_phase))
             case Progress(turn, attempt, text, activity) if self.verified:
                 self.post(lambda: self.machine.on_progress(turn, attempt, text, activity))
             case Late() if self.verified:  # the runner repeats it
@@ -303,6 +310,7 @@ class Engine:
         turns.measure((*batch.created, *batch.changed.values()))
         if self.verified:
             machine.dispatch_waiting()
+        batch.phases = self._phases.collect_changes(self._find_obstacle())
         self._purge_expired(batch.now_ms)
         sequence = 0
         if batch.created or batch.changed or batch.notes or batch.tallies:
@@ -321,14 +329,31 @@ class Engine:
                 turn.entry
                 for turn in ledger.read_parked(channel_key, intake.fetch_count(channel_key))
             ]
-            for channel_key in turns.parked
-            if channel_key not in self.outgoing.fetching and intake.fetch_count(channel_key)
+            for channel_key in self._list_channels_to_fetch()
         }
         return Tick(sequence, turns.orders, batch.points, fetch, turns.slots_used < busy)
+
+    def _find_obstacle(self) -> Wait | None:
+        if self._is_paused:
+            return Wait.RESTART
+        return None if self.machine.runner_up else Wait.AGENT
+
+    def _list_channels_to_fetch(self) -> list[bytes]:
+        """An ACP source also parks what exceeds its backlog, so that must return gradually."""
+        turns = self.machine.turns
+        fetching = self.outgoing.fetching
+        due = (key for key in turns.parked if key not in fetching and self.intake.fetch_count(key))
+        if not self.machine.asks_permission:
+            return list(due)
+        has_free_slot = not turns.ready and turns.slots_used < self.config.turns_concurrent_max
+        if fetching or not (has_free_slot or self._measure_room() > 0):
+            return []
+        return list(islice(due, 1))
 
     def _load_prepares(self, now_ms: int) -> None:
         """Load the attachments of the turns to prepare, and delay those that must wait."""
         turns, size = self.machine.turns, 0
+        turns.order_prepares()
         due, turns.orders.prepare = turns.orders.prepare, []
         for turn in due:
             if size >= PREPARE_MAX_BYTES or self._waits_for_restart(turn):
@@ -408,11 +433,12 @@ class Engine:
         return next_id(marks[0][1]) if marks and marks[0][0] <= until_s else ZERO_ID
 
     def _arm_timer(self) -> None:
-        """Schedule a tick for the earliest retry, the next purge, or the end of a pause."""
+        """Schedule a tick for the earliest retry, report or purge, or the end of a pause."""
         if self._timer is not None:
             self._timer.cancel()
         due_ms = min(self.machine.turns.next_due_ms() or self._purge_at_ms, self._purge_at_ms)
-        wait_ms = due_ms - self.shared.clock.wall_ms()
+        due_ms = min(self._phases.due_ms or due_ms, due_ms)
+        wait_ms = due_ms - self.shared.sleep_log.observe()
         if self._is_paused:
             wait_ms = min(wait_ms, PAUSE_CHECK_MS)
         loop = asyncio.get_running_loop()
@@ -423,6 +449,12 @@ class Engine:
 
     def read_capacity(self) -> int:
         """How many entries may be read now."""
+        room = self._measure_room()
+        if self.intake.expects_answers and not self.offered:
+            return max(room, 1)
+        return room
+
+    def _measure_room(self) -> int:
         turns = self.machine.turns
         echoes_waiting = self.machine.echoes and turns.reply_bytes >= UNSENT_MAX_BYTES
         if echoes_waiting or turns.content_bytes >= CONTENT_MAX_BYTES:

@@ -6,6 +6,7 @@ from typing import Protocol
 from corral.core.errors import UsageError
 from corral.cowboy.crashpoints import RECEIVED
 from corral.cowboy.domain import (
+    REPORT_KEY,
     RESENT_KEY,
     ZERO_ID,
     Ack,
@@ -23,6 +24,7 @@ from corral.cowboy.domain import (
     unpack_id,
 )
 from corral.cowboy.engine.machine import TurnMachine
+from corral.cowboy.engine.open_turns import CONTENT_MAX_BYTES
 from corral.cowboy.turn import Turn
 
 FETCH_MAX = 16  # parked entries fetched at a time: each may be as large as content_max_bytes
@@ -141,6 +143,8 @@ class Intake:
                     "conflict", entry, "message_id reused with different content"
                 )
         turn = self._build_turn(entry, parsed, lookup.next_row())
+        if REPORT_KEY in fields and parsed.kind is Kind.MESSAGE and not machine.echoes:
+            turn.wants_reports = True
         turns.add_new(turn)
         turns.batch.increment("entries")
         turns.batch.points.add(RECEIVED)
@@ -199,14 +203,25 @@ class Intake:
             chat=None if machine.echoes else parsed.chat,
         )
 
+    @property
+    def expects_answers(self) -> bool:
+        """Whether turns may be waiting for an answer, so that reading must not pause."""
+        return self.machine.asks_permission and bool(self.machine.turns.waits)
+
     def _enqueue_or_park(self, turn: Turn) -> None:
-        """Queue the turn in its channel, or park it if the channel's backlog is full."""
+        """Queue the turn in its channel, or park it if the backlog is full."""
         turns = self.machine.turns
+        is_full = (
+            len(turns.open) > self.machine.config.backlog_max
+            or turns.content_bytes >= CONTENT_MAX_BYTES
+        )
         channel_key = turn.channel_key
         if (
             turns.parked.get(channel_key)
+            or (is_full and self.expects_answers)
             or turns.channel_size(channel_key) >= self.machine.config.channel_backlog_max
         ):
+            turns.batch.parked.append(turn)
             turn.parked = True
             turn.content = None
             turns.parked[channel_key] = turns.parked.get(channel_key, 0) + 1

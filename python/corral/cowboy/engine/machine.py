@@ -7,6 +7,8 @@ runner orders, acknowledgements and outbox entries. The caller commits the batch
 from collections.abc import Callable
 
 from corral.core.errors import UsageError
+from corral.core.wire import waits
+from corral.core.wire.waits import Wait
 from corral.cowboy import attachments, crashpoints
 from corral.cowboy.config import (
     AckPolicy,
@@ -31,7 +33,14 @@ from corral.cowboy.domain import (
     State,
 )
 from corral.cowboy.engine.open_turns import Batch, OpenTurns, retry_delay_ms
-from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.protocol import (
+    AGENT_BUSY,
+    CHANNEL_BUSY,
+    QUESTIONS_OPEN,
+    RunOutcome,
+    RunPhase,
+    RunResult,
+)
 from corral.cowboy.turn import Turn
 
 # Temporary reasons for which the runner refuses to start a run.
@@ -40,6 +49,12 @@ TRANSIENT_REFUSALS = (
     AGENT_BUSY, CHANNEL_BUSY,
 )  # fmt: skip
 REFUSAL_RETRY_MS = 1_000
+_WAIT_OF_REFUSAL = {
+    AGENT_BUSY: Wait.BUSY,
+    QUESTIONS_OPEN: Wait.QUESTIONS,
+    CHANNEL_BUSY: Wait.CONVERSATION,
+    "runs_max": Wait.BUSY,
+}
 BEHIND_QUESTION = b"Waiting until the agent's open question in this conversation has ended."
 
 
@@ -162,8 +177,7 @@ class TurnMachine:
         if turn is None:
             self.turns.orders.kill.append((turn_id, attempt))
             return
-        self.turns.refusals.pop(turn.row, None)
-        self.turns.behind_question.discard(turn.row)
+        self.turns.end_wait(turn)
         if turn.id in self.turns.cancels:
             if self._possibly_woke_session(turn):  # only a started run withdraws its wake
                 self.turns.orders.go.append((turn_id, attempt))
@@ -186,22 +200,41 @@ class TurnMachine:
             if turn.id in self.turns.cancels and not self._possibly_woke_session(turn):
                 self.finish_cancellation(turn)
             else:
-                at_ms = self.batch.now_ms + REFUSAL_RETRY_MS
-                self.turns.prepare_again.append((at_ms, turn))
-                if reason.startswith("system_refused"):
-                    self.turns.refusals[turn.row] = reason
-                if reason == CHANNEL_BUSY:
-                    if turn.row not in self.turns.behind_question:
-                        self.on_progress(turn_id, attempt, b"", BEHIND_QUESTION)
-                    self.turns.behind_question.add(turn.row)
-                else:
-                    self.turns.behind_question.discard(turn.row)
+                self._delay_prepare(turn, reason)
             return
         if self._possibly_woke_session(turn):
             self.apply_interrupt_policy(turn)
             return
         self.queue_reply(turn, State.DONE, Outcome.START_FAILED, detail=reason[:200])
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_TOO_LATE)
+
+    def _delay_prepare(self, turn: Turn, reason: str) -> None:
+        """Retry later. Turns that need a process are retried together, to keep their order."""
+        turns = self.turns
+        at_ms = self.batch.now_ms + REFUSAL_RETRY_MS
+        turns.waits[turn.row] = _WAIT_OF_REFUSAL.get(reason, Wait.AGENT)
+        if turns.needs_process(turn):
+            others = (due_ms for due_ms, other in turns.prepare_again if turns.needs_process(other))
+            at_ms = max(others, default=at_ms)
+        turns.prepare_again.append((at_ms, turn))
+        if reason.startswith("system_refused"):
+            turns.refusals[turn.row] = reason
+        if reason != CHANNEL_BUSY:
+            turns.behind_question.discard(turn.row)
+        elif turn.row not in turns.behind_question:
+            turns.behind_question.add(turn.row)
+            if not turn.wants_reports:
+                self.on_progress(turn.id, turn.attempt, b"", BEHIND_QUESTION)
+
+    def on_wake_phase(self, turn_id: str, attempt: int, phase: str) -> None:
+        """Record whether a started turn still waits for its live session."""
+        turn = self.find_dispatched(turn_id, attempt)
+        if turn is None:
+            return
+        if phase == waits.STARTED:
+            self.turns.end_wait(turn)
+        else:
+            self.turns.waits[turn.row] = waits.parse_wait(phase)
 
     def on_finished(self, turn_id: str, attempt: int, result: RunResult) -> None:
         """A run and its children have exited. The runner may drop the result after the commit."""
@@ -214,7 +247,7 @@ class TurnMachine:
             if not result.went:
                 self.redispatch_unstarted(turn)
             elif cancelled:
-                self.finish_cancellation(turn, result.cost_micros)
+                self.finish_cancellation(turn, result.cost_micros, result.work)
             else:
                 self.apply_interrupt_policy(turn, result.work)
             return
@@ -282,6 +315,7 @@ class TurnMachine:
         elif phase is RunPhase.PREPARED:
             self.on_prepared(turn_id, attempt)
         elif phase is RunPhase.RUNNING:
+            self.turns.end_wait(turn)
             if turn.id in self.turns.cancels:
                 self.turns.orders.kill.append((turn_id, attempt))
         elif phase is RunPhase.NEVER_WENT:
@@ -320,7 +354,7 @@ class TurnMachine:
         self.batch.increment("interrupted")
         self.batch.points.add(crashpoints.INTERRUPTED)
         if turn.id in self.turns.cancels:
-            self.finish_cancellation(turn)
+            self.finish_cancellation(turn, work=work)
         elif self.config.on_interrupt is OnInterrupt.NOTIFY or turn.approval is not None:
             # An answer is never repeated: its permission request died with the agent.
             self.queue_reply(turn, State.DONE, Outcome.INTERRUPTED)
@@ -383,11 +417,14 @@ class TurnMachine:
         self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
         return True
 
-    def finish_cancellation(self, turn: Turn, cost_micros: int = 0) -> None:
+    def finish_cancellation(self, turn: Turn, cost_micros: int = 0, work: bytes = b"") -> None:
         """Mark a turn without a live run cancelled, and persist the notices in the same commit."""
         self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
-        if cost_micros:
-            self._add_reply_fields(turn, {COST_FIELD: b"%d" % cost_micros})
+        fields = {COST_FIELD: b"%d" % cost_micros} if cost_micros else {}
+        if work and turn.wants_reports:
+            fields[waits.ACTIONS_FIELD] = work
+        if fields:
+            self._add_reply_fields(turn, {**(turn.reply_fields or {}), **fields})
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_APPLIED)
 
     def reply_to_cancel_entries(self, turn: Turn, outcome: Outcome) -> None:

@@ -7,11 +7,13 @@ from collections import Counter, deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from corral.core.wire.waits import Wait
 from corral.cowboy.domain import LARGE_BYTES, Ack, Kind, State
 from corral.cowboy.turn import ANSWER_KEY_SUFFIX, Guard, Turn
 
 RETRY_MS = (250, 500, 1_000, 2_000, 5_000, 10_000, 30_000)  # the last delay repeats
 FORGOTTEN_RETRY_MS = 60_000
+CONTENT_MAX_BYTES = 48 * 1024 * 1024  # of large messages in memory
 
 
 def retry_delay_ms(attempts: int) -> int:
@@ -34,6 +36,8 @@ class Batch:
     points: set[str] = field(default_factory=set)  # crash points that follow the commit
     extras: list[tuple[int, str, bytes]] = field(default_factory=list)  # rows of `turn_extras`
     progress: dict[Turn, tuple[bytes, ...]] = field(default_factory=dict)  # never stored
+    phases: dict[Turn, str] = field(default_factory=dict)  # likewise
+    parked: list[Turn] = field(default_factory=list)  # of `created`
 
     def increment(self, name: str, by: int = 1) -> None:
         self.tallies[name] = self.tallies.get(name, 0) + by
@@ -70,6 +74,8 @@ class OpenTurns:
         self.queues: dict[bytes, deque[Turn]] = {}
         self.dispatched: dict[bytes, Turn] = {}
         self.behind_question: set[int] = set()  # dispatched rows that wait for a person's answer
+        self.waits: dict[int, Wait] = {}  # by dispatched row: why the runner has not started it
+        self.reported: dict[Turn, str] = {}  # open turns that want reports, and the last one
         self.ready: deque[bytes] = deque()
         self.parked: dict[bytes, int] = {}
         self.cancels: dict[str, list[Turn]] = {}  # target turn id -> cancel turns that wait
@@ -121,12 +127,15 @@ class OpenTurns:
         self.open[turn.row] = turn
         self.by_entry[turn.incarnation, turn.entry] = turn
         self.by_id[turn.id] = turn
+        if turn.wants_reports:
+            self.reported[turn] = ""
 
     def remove_turn(self, turn: Turn) -> None:
         """Remove a closed turn from memory."""
         if self.open.pop(turn.row, None) is not None:
             self.by_entry.pop((turn.incarnation, turn.entry), None)
             self.by_id.pop(turn.id, None)
+            self.reported.pop(turn, None)
             self.possibly_acked.discard(turn.row)
             self.lost_entries.discard(turn.entry)
 
@@ -183,10 +192,29 @@ class OpenTurns:
         """Mark the channel idle, so that its next turn can start."""
         if self.dispatched.get(turn.channel_key) is turn:
             del self.dispatched[turn.channel_key]
-            self.refusals.pop(turn.row, None)
-            self.behind_question.discard(turn.row)
+            self.end_wait(turn)
             if self.queues.get(turn.channel_key):
                 self.ready.append(turn.channel_key)
+
+    def end_wait(self, turn: Turn) -> None:
+        self.refusals.pop(turn.row, None)
+        self.waits.pop(turn.row, None)
+        self.behind_question.discard(turn.row)
+
+    def order_prepares(self) -> None:
+        """Offer answers first. A new turn must not take the process that a refused one awaits."""
+        due = self.orders.prepare
+        if not (due and self.waits):
+            return
+        if any(turn.approval is None and turn.row in self.batch.guards for turn in due):
+            refused = [item for item in self.prepare_again if self.needs_process(item[1])]
+            self.prepare_again = [item for item in self.prepare_again if item not in refused]
+            due += (turn for _, turn in refused if turn not in due)
+        places = {turn: place for place, turn in enumerate(self.dispatched.values())}
+        due.sort(key=lambda turn: (turn.approval is None, places.get(turn, 0)))
+
+    def needs_process(self, turn: Turn) -> bool:
+        return self.waits.get(turn.row) in (Wait.BUSY, Wait.QUESTIONS)
 
     def pop_waiting(self) -> Turn | None:
         """Dequeue the first turn of the next idle channel, or return None."""
@@ -224,6 +252,7 @@ class OpenTurns:
         This includes `forgotten` acknowledgements: their entries may no longer be pending, and then
         Redis would never redeliver them.
         """
+        self.repeat_reports()
         self.possibly_acked |= self.in_flight
         self.in_flight.clear()
         self.retries.clear()
@@ -243,6 +272,9 @@ class OpenTurns:
                 )
             else:
                 self.effects[row] = turn
+
+    def repeat_reports(self) -> None:
+        self.reported = dict.fromkeys(self.reported, "")
 
     def defer_ack(self, turn: Turn) -> None:
         """Stop the quick retries of a refused acknowledgement."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from corral.core import logs
+from corral.core.wire import waits
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.decisions import CLOSED
 from corral.cowboy import attachments, late
@@ -36,6 +37,7 @@ _WITH_TEXT_SO_FAR = frozenset(
     {Outcome.AGENT_ERROR, Outcome.EXIT_NONZERO, Outcome.LIMIT_EXCEEDED, Outcome.TIMEOUT}
 )
 _IN_CONTENT = (HEARD_FIELD, WORK_FIELD)
+_ALSO_IN_NOTICES = (COST_FIELD, waits.ACTIONS_FIELD)
 NOTE_LEVELS = {"empty": "info", "duplicate": "info"}
 
 _log = logs.get("cowboy.outgoing")
@@ -61,6 +63,7 @@ class Packet:
     effects: list[tuple[Turn, str, bool]] = field(default_factory=list)  # turn, field, dead copy
     room: int = SETTLE_MAX
     size: int = 0  # bytes of replies and dead letters
+    has_phases: bool = False
 
     @property
     def empty(self) -> bool:
@@ -112,8 +115,12 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
     ]  # fmt: skip
     if turn.reply_fields:
         for pair in turn.reply_fields.items():
-            if pair[0] == COST_FIELD or (turn.slot is Slot.REPLY and pair[0] not in _IN_CONTENT):
+            if pair[0] in _ALSO_IN_NOTICES or (
+                turn.slot is Slot.REPLY and pair[0] not in _IN_CONTENT
+            ):
                 strings += pair
+    if turn.wants_reports and turn.outcome is Outcome.CANCELLED:
+        strings += (waits.STARTS_FIELD, str(turn.starts))
     return strings
 
 
@@ -213,6 +220,8 @@ class Outgoing:
         self.fetches.extend(fetch.items())
         self.fetching.update(fetch)
         turns = self._engine.machine.turns
+        if turns.batch.phases:
+            self._add_phases(turns.batch.phases)
         if turns.batch.progress and len(self.packets) <= PROGRESS_BACKLOG_MAX:
             self._add_progress(turns.batch.progress)
         if not (turns.acks or turns.effects or turns.loose_acks or turns.stale_keys):
@@ -255,6 +264,20 @@ class Outgoing:
                 marker = f"{turn.id}:progress"
                 work.effects.append(Effect(marker, False, b"", progress_fields(turn, *report)))
                 work.markers.append(marker)
+        self.wake.set()
+
+    def _add_phases(self, phases: Mapping[Turn, str]) -> None:
+        if len(self.packets) > PROGRESS_BACKLOG_MAX:
+            self._engine.machine.turns.repeat_reports()  # at the tick of Redis' next response
+            return
+        for number, (turn, phase) in enumerate(phases.items()):
+            if number % SETTLE_MAX == 0:
+                self._start_packet().has_phases = True
+            work = self.packets[-1].work
+            marker = f"{turn.id}:phase"
+            fields = [*progress_fields(turn, b"", b""), waits.PHASE_FIELD, str(phase)]
+            work.effects.append(Effect(marker, False, b"", fields))
+            work.markers.append(marker)
         self.wake.set()
 
     def _start_packet(self) -> Packet:
@@ -310,6 +333,8 @@ def _record_response(packet: Packet, answer: Settled) -> None:
     turns = machine.turns
     turns.in_flight.difference_update(turn.row for turn in packet.acks)
     turns.in_flight.difference_update(turn.row for turn, _, _ in packet.effects)
+    if packet.has_phases and any(isinstance(result, RedisFault) for result, _ in answer.effects):
+        turns.repeat_reports()
     if packet.acks:
         if isinstance(answer.acked, NotNow):
             _retry_soon(machine, packet.acks)

@@ -113,6 +113,7 @@ class SourceLedger:
         for turn in turns:
             extras = dict(self.conn.execute(EXTRAS_SQL["kept_in_memory"], (turn.row,)))
             turn.approval = extras.pop("approval", None)
+            turn.wants_reports = bool(extras.pop("report", None))
             turn.reply_fields = extras or None
         return turns
 
@@ -155,7 +156,7 @@ class SourceLedger:
 
     def by_entries(self, incarnation: int, entries: Sequence[bytes]) -> Mapping[bytes, Turn]:
         return {
-            entry: turn_from_row(row)
+            entry: self._build_turn(row)
             for entry in entries
             for row in self.conn.execute(SQL["by_entry"], (self.source_id, incarnation, entry))
         }
@@ -165,7 +166,14 @@ class SourceLedger:
         key = message_key(message_id)
         bounds = (self.source_id, key + b"\0" * 16, key + b"\xff" * 16, before_row)
         row = self.conn.execute(SQL["by_message"], bounds).fetchone()
-        return turn_from_row(row) if row is not None else None
+        return self._build_turn(row) if row is not None else None
+
+    def _build_turn(self, row: Sequence[object]) -> Turn:
+        turn = turn_from_row(row)
+        if turn.parked:  # it is about to return to memory
+            found = self.conn.execute(EXTRAS_SQL["wants_reports"], (turn.row,))
+            turn.wants_reports = found.fetchone() is not None
+        return turn
 
     def same_message(self, identity: bytes) -> tuple[bool, bool]:
         key = identity[:16]
@@ -217,6 +225,8 @@ class SourceLedger:
         for turn in batch.created:
             if turn.approval is not None:
                 added.append((turn.row, "approval", turn.approval))
+            if turn.wants_reports and not turn.terminal:
+                added.append((turn.row, "report", b"1"))
             if turn.chat is not None:
                 added.append((turn.row, "chat", turn.chat))
             if turn.attachments is not None:

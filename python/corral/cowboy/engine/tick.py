@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from corral.core.clock import Clock
 from corral.core.errors import CorralError
 from corral.core.sqlite import SqliteWriter
+from corral.core.system.suspend import SleepLog
 from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
 from corral.cowboy.engine.store import RowCounter
@@ -28,6 +29,10 @@ class Shared:
     send: Callable[[TurnMachine, Orders], None] = lambda _machine, _orders: None
     slot_freed: Callable[[], None] = lambda: None
     is_restart_pending: Callable[[], bool] = lambda: False  # then no new turn starts
+    sleep_log: SleepLog = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.sleep_log = SleepLog(self.clock)
 
     def count_used_slots(self) -> int:
         return sum(machine.turns.slots_used for machine in self.machines)

@@ -183,7 +183,7 @@ class RunTable:
             raise RefusedError("results_held_max")
 
     def _refuse(self, request: PrepareRequest, reason: str) -> None:
-        log = _log.debug if reason in (AGENT_BUSY, CHANNEL_BUSY) else _log.warning
+        log = _log.debug if reason.startswith((AGENT_BUSY, CHANNEL_BUSY)) else _log.warning
         log("run_refused", turn_id=request.turn, source=request.source, reason=reason)
         self._send(Refused(request.turn, request.attempt, reason))
 

@@ -34,6 +34,7 @@ ATTEMPT_MAX = 1_000_000
 QUERY_MAX_TURNS = 1_000
 # Refusals that are ordinary queueing for an ACP agent.
 AGENT_BUSY, CHANNEL_BUSY = "agent_busy", "channel_busy"
+QUESTIONS_OPEN = f"{AGENT_BUSY}: questions"
 
 _TURN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~-]*\Z")
 _LATE_TURN = re.compile(r"([a-z0-9-]{1,31}\.){2}0\.[0-9]{1,18}-[0-9]{1,18}\Z")
@@ -236,6 +237,7 @@ class Progress:
     """The end of a running turn's text so far, and the title of its current tool call.
 
     ``withdrawn`` is the id of a question that a finished turn showed and the agent no longer asks.
+    ``phase`` is what a live session's wake waits for, or that it was shown; see `core.wire.waits`.
     """
 
     turn: str
@@ -243,6 +245,7 @@ class Progress:
     text: bytes
     activity: bytes
     withdrawn: bytes = b""
+    phase: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -334,7 +337,9 @@ def decode_event(line: bytes) -> Event:
             return Finished(*_decode_run(frame), _decode_result(frame.inner("result")))
         case "progress":
             report = frame.octets("text"), frame.octets("activity")
-            return Progress(*_decode_run(frame), *report, frame.octets_or_none("withdrawn") or b"")
+            withdrawn = frame.octets_or_none("withdrawn") or b""
+            phase = frame.text("phase") if frame.raw("phase") is not None else ""
+            return Progress(*_decode_run(frame), *report, withdrawn, phase)
         case "late":
             return _decode_late(frame)
         case "clones":
@@ -374,6 +379,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "stderr_tail",
         "result",
         "withdrawn",
+        "phase",
         "thread",
         "chat",
     }

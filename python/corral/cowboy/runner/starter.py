@@ -178,7 +178,7 @@ class Starter:
                     raise RefusedError(LIVE_SESSION)
                 case TamqPlan():
                     self._store.save(record)
-                    return Started(TamqRun(plan, request, on_over), record)
+                    return Started(TamqRun(plan, request, on_over, on_progress), record)
                 case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
                     transcriber = self._transcribers.get(request.source)
                     voice = VoiceRun(transcriber, request, on_over, on_progress)

@@ -7,6 +7,8 @@ The session sends its reply to the daemon with `cowboy reply`. The run's outcome
 - ``start_failed``: TAMQ refused or failed the wake before any session was shown it.
 - ``session_ended``: a session that may have seen the wake is gone, which interrupts the turn.
 
+A wake may wait `turn_timeout_s` for its session, which then has the whole timeout to reply.
+
 The idempotency key is the turn and attempt, so the wake is safe to resend after a lost response, a
 runner restart, or the exit of a session that never saw it. Ending the run acknowledges the wake in
 TAMQ, which prevents further delivery.
@@ -21,10 +23,11 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
+from corral.core.wire.waits import STARTED, Wait
 from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.outcome import Cause, notice
 from corral.cowboy.runner.plan import TamqPlan
-from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunOutcome, RunPhase, RunResult
 from corral.cowboy.runner.tamq_client import RequestError, is_live, send_request
 from corral.cowboy.runner.tasks import report_errors
 
@@ -52,12 +55,18 @@ class TamqRun(BaseRun):
     """One wake. After a shutdown, the next runner resends it."""
 
     def __init__(
-        self, plan: TamqPlan, request: PrepareRequest, on_over: Callable[[], None]
+        self,
+        plan: TamqPlan,
+        request: PrepareRequest,
+        on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None] = lambda _: None,
     ) -> None:
         super().__init__(on_over)
         self._plan = plan
         self._request = request
         self._deadline_s = mono_s() + plan.turn_timeout_s - request.waited_ms / 1000
+        self._on_progress = on_progress
+        self._is_waiting = False  # at the last poll, no session had been shown the wake
         self._end_requested = asyncio.Event()
         self._withdrawing = False
         self._message: str | None = None  # TAMQ's message id
@@ -118,7 +127,10 @@ class TamqRun(BaseRun):
             else:
                 result = await self._poll(self._message)
         except RequestError as error:
-            return self._classify_refusal(error), self._retry.next_s()
+            result = self._classify_refusal(error)
+            if result is None and not (self._message or self._possibly_sent):
+                self._report_phase(Wait.AGENT)
+            return result, self._retry.next_s()
         self._retry.reset()
         return result, POLL_AGAIN_S if self._missed else self._plan.watch_s
 
@@ -151,13 +163,25 @@ class TamqRun(BaseRun):
                 why = f"tamq gave up: {receipt.get('last_failure_reason')}"
                 return notice(RunOutcome.START_FAILED, why)
             if receipt.get("waiting_reason") == "endpoint_gone":
+                self._report_phase(Wait.AGENT)
                 await self._send()
+            else:
+                self._report_phase(Wait.BUSY)
             return None
+        if self._is_waiting:
+            self._deadline_s = mono_s() + self._plan.turn_timeout_s
+            self._report_phase(STARTED)
         live = await is_live(self._plan.socket, str(receipt["endpoint_id"]))
         self._missed = 0 if live else self._missed + 1
         if self._missed < 2:
             return None
         return notice(RunOutcome.SESSION_ENDED, "the session ended")
+
+    def _report_phase(self, phase: str) -> None:
+        """Report a wait at every poll, because the daemon drops it when it reconnects."""
+        self._is_waiting = phase != STARTED
+        request = self._request
+        self._on_progress(Progress(request.turn, request.attempt, b"", b"", phase=phase))
 
     def _classify_refusal(self, error: RequestError) -> RunResult | None:
         """Return a result only if the wake certainly was not and will not be admitted."""

@@ -2,10 +2,14 @@
 INSERT OR REPLACE INTO turn_extras (turn, name, value) VALUES (?, ?, ?);
 
 -- name: kept_in_memory
-SELECT name, value FROM turn_extras WHERE turn = ? AND (name = 'approval' OR name GLOB 'corral_*');
+SELECT name, value FROM turn_extras
+WHERE turn = ? AND (name IN ('approval', 'report') OR name GLOB 'corral_*');
 
 -- name: of_message
 SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('attachments', 'chat');
+
+-- name: wants_reports
+SELECT 1 FROM turn_extras WHERE turn = ? AND name = 'report';
 
 -- name: output_tails
 SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('stderr', 'stdout');

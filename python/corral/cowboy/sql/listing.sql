@@ -17,10 +17,11 @@ WITH marked AS (
          CASE
            WHEN state = 'held' THEN 'held'
            WHEN terminal_at_ms IS NULL THEN CASE
-             WHEN received_at_ms < :now_ms - :overdue_ms THEN 'stuck'
+             WHEN coalesce(started_at_ms, received_at_ms) < :now_ms - :overdue_ms THEN 'stuck'
              WHEN received_at_ms < :now_ms - :stalled_ms AND source_id IN (
                SELECT id FROM sources WHERE name IN (SELECT value FROM json_each(:blocked)))
                THEN 'stuck'
+             WHEN id IN (SELECT value FROM json_each(:queued)) THEN 'queued'
              WHEN started_at_ms IS NOT NULL THEN 'running'
              WHEN state = 'dispatched' AND received_at_ms < :now_ms - :stalled_ms THEN 'stuck'
              ELSE 'queued'

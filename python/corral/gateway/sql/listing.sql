@@ -20,10 +20,14 @@ WITH requests AS (
            WHEN state = 'input-required' THEN 'question'
            WHEN state = 'submitted' OR agent IN (SELECT value FROM json_each(:blocked))
              THEN iif(changed_at_ms < :now_ms - :stalled_ms, 'stuck',
-                      iif(state = 'submitted', 'queued', 'running'))
-           ELSE iif(changed_at_ms < :now_ms - :overdue_ms, 'stuck', 'running')
+                      iif(state = 'working' AND phase IN ('', 'started'), 'running', 'queued'))
+           WHEN phase IN ('busy', 'questions', 'conversation') THEN 'queued'
+           WHEN changed_at_ms < :now_ms - :overdue_ms THEN 'stuck'
+           ELSE iif(phase IN ('', 'started'), 'running', 'queued')
          END AS state,
-         coalesce(nullif(notice, ''), state) AS reason, NULL AS event_id, task_id
+         coalesce(nullif(notice, ''),
+                  iif(state = 'working' AND phase NOT IN ('', 'started'), phase, state)) AS reason,
+         NULL AS event_id, task_id
   FROM tasks
   WHERE client NOT IN (
     SELECT value FROM json_each(:skip)

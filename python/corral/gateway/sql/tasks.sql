@@ -51,8 +51,19 @@ INSERT INTO deliveries (task, kind, message) VALUES (:task, :kind, :message);
 
 -- name: move
 UPDATE tasks SET state = :to, generation = generation + 1, text = :text, changed_at_ms = :now_ms,
-                 notice = :notice, partial = '', approval = '', expires_at_ms = NULL
+                 notice = :notice, partial = '', approval = '', expires_at_ms = NULL, phase = :phase,
+                 since_ms = iif(:phase = 'started' AND phase <> 'started', :now_ms, since_ms), stop = ''
 WHERE id = :task AND state = :from AND generation = :generation;
+
+-- Another reason to wait does not renew the timeout.
+-- name: change_wait
+UPDATE tasks SET phase = :phase, generation = generation + 1 WHERE id = :task;
+
+-- name: request_stop
+UPDATE tasks SET stop = 'requested', changed_at_ms = :now_ms WHERE id = :task;
+
+-- name: record_stop
+UPDATE tasks SET stop = :stop, actions = iif(cleared, '', :actions) WHERE id = :task;
 
 -- name: describe_state
 UPDATE tasks SET partial = :partial, approval = :approval, expires_at_ms = :expires_at_ms
@@ -142,7 +153,7 @@ DELETE FROM deliveries WHERE task = :task AND kind = 'message' AND taken = 0;
 SELECT * FROM tasks
 WHERE client = :client AND agent = :agent AND (changed_at_ms, id) < (:before_ms, :before_id)
   AND (:context_id IS NULL OR context_id = :context_id)
-  AND (:state IS NULL OR state = :state)
+  AND (:state IS NULL OR :state = iif(state = 'working' AND phase NOT IN ('', 'started'), 'submitted', state))
   AND changed_at_ms >= :since_ms
 ORDER BY changed_at_ms DESC, id DESC LIMIT :count;
 
@@ -150,5 +161,5 @@ ORDER BY changed_at_ms DESC, id DESC LIMIT :count;
 SELECT count(*) AS total FROM tasks
 WHERE client = :client AND agent = :agent
   AND (:context_id IS NULL OR context_id = :context_id)
-  AND (:state IS NULL OR state = :state)
+  AND (:state IS NULL OR :state = iif(state = 'working' AND phase NOT IN ('', 'started'), 'submitted', state))
   AND changed_at_ms >= :since_ms;

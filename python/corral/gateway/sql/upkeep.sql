@@ -1,9 +1,17 @@
 -- name: overdue
 SELECT task_id FROM tasks INDEXED BY open_by_age
 WHERE state IN ('submitted', 'working', 'input-required')
-  AND changed_at_ms <= max(:task_before_ms, :input_before_ms)
-  AND changed_at_ms <= CASE state WHEN 'input-required' THEN :input_before_ms ELSE :task_before_ms END
+  AND changed_at_ms <= max(:task_before_ms, :input_before_ms, :stop_before_ms)
+  AND changed_at_ms <= CASE WHEN state = 'input-required' THEN :input_before_ms
+                            WHEN stop = 'requested' THEN :stop_before_ms ELSE :task_before_ms END
 ORDER BY changed_at_ms LIMIT :count;
+
+-- name: discount_sleep
+UPDATE tasks INDEXED BY open_by_age
+SET changed_at_ms = changed_at_ms + iif(changed_at_ms <= :at_ms, :length_ms, 0),
+    since_ms = max(since_ms, (SELECT max(at_ms) FROM messages WHERE task = tasks.id)) + :length_ms
+WHERE state IN ('submitted', 'working', 'input-required') AND state <> 'input-required'
+  AND max(since_ms, (SELECT max(at_ms) FROM messages WHERE task = tasks.id)) <= :at_ms;
 
 -- name: expired_approvals
 SELECT task_id FROM tasks WHERE expires_at_ms <= :now_ms LIMIT :count;
@@ -17,7 +25,7 @@ WHERE task_id = :task_id AND read_at_ms IS NULL
 SELECT id FROM tasks WHERE read_at_ms <= :before_ms AND cleared = 0 LIMIT :count;
 
 -- name: clear_task
-UPDATE tasks SET text = '', cleared = 1 WHERE id = :task;
+UPDATE tasks SET text = '', actions = '', cleared = 1 WHERE id = :task;
 
 -- name: delete_attachments
 DELETE FROM attachments WHERE message IN (SELECT id FROM messages WHERE task = :task);
@@ -51,7 +59,7 @@ SELECT coalesce((SELECT max(id) FROM tasks) - (SELECT min(id) FROM tasks) + 1, 0
 
 -- name: gauge_tasks
 SELECT agent, client, state, count(*) AS tasks,
-       min((SELECT max(at_ms) FROM messages WHERE task = tasks.id)) AS oldest_ms
+       min(max(since_ms, (SELECT max(at_ms) FROM messages WHERE task = tasks.id))) AS oldest_ms
 FROM tasks INDEXED BY open_tasks
 WHERE state IN ('submitted', 'working', 'input-required') GROUP BY agent, client, state;
 
@@ -61,14 +69,14 @@ FROM deliveries d JOIN tasks t ON t.id = d.task GROUP BY t.agent;
 
 -- name: newest_tasks
 SELECT task_id, agent, client, context_id, state, generation, created_at_ms, changed_at_ms,
-       read_at_ms, cleared
+       read_at_ms, cleared, phase
 FROM tasks
 WHERE (NOT :open_only OR state IN ('submitted', 'working', 'input-required'))
 ORDER BY id DESC LIMIT :count;
 
 -- name: shown_task
 SELECT DISTINCT t.id, t.task_id, t.agent, t.client, t.context_id, t.state, t.generation,
-       t.created_at_ms, t.changed_at_ms, t.read_at_ms, t.cleared
+       t.created_at_ms, t.changed_at_ms, t.read_at_ms, t.cleared, t.phase
 FROM tasks t LEFT JOIN messages m ON m.task = t.id
 WHERE t.task_id = :any_id OR m.message_id = :any_id OR t.context_id = :any_id LIMIT :count;
 

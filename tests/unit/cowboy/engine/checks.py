@@ -33,7 +33,7 @@ FATE = attrgetter(
     "state", "intent", "outcome", "slot", "outbox_id", "dead_id", "terminal_at_ms", "attempt",
     "starts", "effect", "content", "body",
 )  # fmt: skip
-EXTRAS = ("approval", "reply_fields")  # not in a turn's row
+EXTRAS = ("approval", "reply_fields", "wants_reports")  # not in a turn's row
 WHOLE = attrgetter(*(field.name for field in dataclasses.fields(Turn) if field.name not in EXTRAS))
 
 
@@ -214,7 +214,8 @@ class Checks:
         busy = [turn for turn in open_turns.open.values() if turn.state is State.DISPATCHED]
         assert open_turns.dispatched == {turn.channel_key: turn for turn in busy}
         assert len(open_turns.dispatched) == len(busy)
-        assert len(busy) <= self._world.config.turns_concurrent_max
+        in_slots = [turn for turn in busy if turn.approval is None]
+        assert len(in_slots) <= self._world.config.turns_concurrent_max
         orders = [order for orders in open_turns.cancels.values() for order in orders]
         open_orders = {
             turn.row

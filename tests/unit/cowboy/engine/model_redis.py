@@ -147,7 +147,7 @@ class ModelRedis:
             return fault
         stream = self.dead if effect.dead else self.outbox
         again = [one for one in stream if (one.life, one.marker) == (self.life, effect.field)]
-        assert not again, f"{effect.field} was added twice"
+        assert not again or effect.field.endswith(":phase"), f"{effect.field} was added twice"
         added = unpack_id(len(stream).to_bytes(16, "big"))
         stream.append(Added(self.life, added, effect.field, _fields(effect.strings)))
         self.markers[effect.field] = added

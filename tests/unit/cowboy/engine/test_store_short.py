@@ -106,7 +106,7 @@ def values(of: Turn) -> dict[str, Any]:
 
 
 def test_the_table_of_other_values_has_every_field() -> None:
-    in_turn_extras = {"chat", "approval", "attachments", "reply_fields"}
+    in_turn_extras = {"chat", "approval", "attachments", "reply_fields", "wants_reports"}
     assert set(OTHERWISE) | FIXED | in_turn_extras == set(FIELDS)
 
 

@@ -1,8 +1,13 @@
 """The pure parts of wakes: their text, and the classification of their outcome."""
 
+import asyncio
+from unittest.mock import AsyncMock
+
 import pytest
 
+from corral.core.clock import ManualClock
 from corral.cowboy.config import WAKE_CONTENT_MAX_BYTES
+from corral.cowboy.runner import wake
 from corral.cowboy.runner.plan import TamqPlan
 from corral.cowboy.runner.wake import build_wake, possibly_shown
 from tests.unit.cowboy.runner.world import prepare_request
@@ -77,3 +82,24 @@ def test_no_session_was_shown_it_only_when_that_is_certain(
     state: str, attempts: list[dict[str, object]], expected: bool
 ) -> None:
     assert possibly_shown({"state": state, "attempts": attempts}) is expected
+
+
+async def test_a_session_has_the_whole_timeout_once_it_is_shown_the_wake(monkeypatch):
+    clock = ManualClock(mono_s=0)
+
+    async def respond(_socket, _request):
+        clock.advance(10)
+        state = "pending" if clock.mono_s() < 50 else "injected"
+        return {"message_id": "m", "endpoint_id": "e", "state": state, "state_before": state}
+
+    monkeypatch.setattr(wake, "mono_s", clock.mono_s)
+    monkeypatch.setattr(wake, "send_request", respond)
+    monkeypatch.setattr(wake, "is_live", AsyncMock(return_value=True))
+    over = asyncio.Event()
+    reports = []
+    plan = TamqPlan("shop", "/run/tamq.sock", 60.0, watch_s=0)
+    run = wake.TamqRun(plan, prepare_request(TURN), over.set, reports.append)
+    run.go()
+    await over.wait()
+    assert [report.phase for report in reports] == ["busy"] * 3 + ["started"]
+    assert (run.result.outcome, clock.mono_s() >= 110) == ("timeout", True)

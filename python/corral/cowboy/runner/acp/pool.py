@@ -29,13 +29,20 @@ from corral.cowboy.runner.acp.workspaces.provenance import Activity
 from corral.cowboy.runner.chat_commands import COMMANDS
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
-from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, Clone, PrepareRequest
+from corral.cowboy.runner.protocol import (
+    AGENT_BUSY,
+    CHANNEL_BUSY,
+    QUESTIONS_OPEN,
+    Clone,
+    PrepareRequest,
+)
 from corral.cowboy.runner.spool import Spool
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.tasks import report_errors
 
 BACKGROUND_SCAN_S = 2.0
 SWEEP_INTERVAL_S = 3600.0
+QUESTION_SAFE_S = 600.0  # until then, no other conversation takes its process
 REPLACED = "a new conversation has taken over its clone"
 
 _log = logs.get("cowboy.runner")
@@ -96,13 +103,18 @@ class Pool:
         """Return the refusal if the channel is occupied or no process can be freed, else None."""
         if self._is_stale_answer(request):
             return None
-        if any(other not in self._unclaimed for other in self._list_predecessors(request)):
+        predecessors = self._list_predecessors(request)
+        if any(other not in self._unclaimed for other in predecessors):
             return AGENT_BUSY
         conversation = self._open.get(request.session)
         if conversation is None:
-            busy = len(self._open) - len(self._list_stoppable())
-            has_room = busy < self.plan.processes_max or self._list_evictable()
-            return None if has_room else AGENT_BUSY
+            busy = len(self._open) - len({*self._list_stoppable(), *predecessors})
+            if busy < self.plan.processes_max:
+                return None
+            if not (surplus := self._list_surplus_questions()):
+                return AGENT_BUSY
+            must_wait = _needs_agent(request) and any(map(self._is_protected, surplus))
+            return QUESTIONS_OPEN if must_wait else None
         if conversation not in self._unclaimed:
             return CHANNEL_BUSY
         if conversation.question is None or request.approval is not None:
@@ -133,8 +145,9 @@ class Pool:
             else:
                 self.end_question(predecessor, REPLACED)
         if _needs_agent(request):
-            for oldest in self._list_evictable():
-                self.end_question(oldest, EVICTED)
+            for oldest in self._list_surplus_questions():
+                if not self._is_protected(oldest):
+                    self.end_question(oldest, EVICTED)
         self._make_room()
         location = self._projects.locate(channel, request)
         workplace = Workplace(self.plan, channel, location, self._projects, self._activity)
@@ -304,7 +317,13 @@ class Pool:
     def _list_stoppable(self) -> list[Conversation]:
         return [conversation for conversation in self._unclaimed if conversation.question is None]
 
-    def _list_evictable(self) -> list[Conversation]:
+    def _is_protected(self, conversation: Conversation) -> bool:
+        if conversation.question is None:
+            return False
+        asked_s = conversation.question.expires_at_s - self.plan.approval_timeout_s
+        return mono_s() < asked_s + QUESTION_SAFE_S
+
+    def _list_surplus_questions(self) -> list[Conversation]:
         """If waiting questions fill `processes_max`, return the oldest, enough to free a place."""
         deadlines = {one: one.question.expires_at_s for one in self._unclaimed if one.question}
         newest_first = sorted(deadlines, key=deadlines.__getitem__, reverse=True)

@@ -5,8 +5,10 @@ import shutil
 
 import pytest
 
+from corral.core.clock import mono_s
+from corral.cowboy.runner.acp import pool
 from corral.cowboy.runner.acp.questions import unanswered
-from corral.cowboy.runner.protocol import AGENT_BUSY, Kill, Progress
+from corral.cowboy.runner.protocol import AGENT_BUSY, QUESTIONS_OPEN, Kill, Progress
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.world import AGENT, WAIT_S
 
@@ -22,13 +24,17 @@ async def collect_reason(runner, question, **fields):
     return result.detail
 
 
-async def test_the_oldest_question_makes_room_once_questions_fill_all_places(runner):
+async def test_the_oldest_question_makes_room_only_after_ten_minutes(runner, monkeypatch):
     await runner.start(processes_max=2, approval_timeout_s=43_200)
+    asked_s = mono_s()
     oldest = await runner.run(ASK)
     assert b"within 12 hours" in oldest.reply
     newer = await runner.run(ASK, session="second")
     await runner.say("!usage", session="third")
     assert (await runner.answer(oldest, "what?")).approval == oldest.approval
+    monkeypatch.setattr(pool, "mono_s", lambda: asked_s + 599)
+    assert (await runner.prepare("hello", session="third")).reason == QUESTIONS_OPEN
+    monkeypatch.setattr(pool, "mono_s", lambda: mono_s() + 600)
     assert await runner.say("hello", session="third") == "hello"
     assert (await runner.answer(oldest, "yes")).detail == unanswered.EVICTED
     assert runner.decisions == ["cancelled"]
