@@ -11,8 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from corral.core.system.search_path import filter_path
-from corral.cowboy.runner.sandbox.layout import is_within
-from corral.cowboy.runner.sandbox.programs import trace_links
+from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local import lookup
 from corral.local.stack import location
 from corral.local.stack.agent_path import INSIDE_PATH, OUTSIDE_PATH
@@ -24,9 +23,13 @@ def build_path(deployments: Sequence[Path] = (), writable: Sequence[Path] = ()) 
     The sandboxes are those of `deployments` and of all deployments that need no `--dir`.
     `writable` adds the paths of sandboxes that have not started yet.
     """
-    known = [*deployments, *lookup.list_known()]
-    paths = [*writable, *(path for one in known for path in _read_writable(one))]
+    paths = [*writable, *list_writable(deployments)]
     return filter_path(lambda entry: _is_writable(entry, paths))
+
+
+def list_writable(deployments: Sequence[Path]) -> list[Path]:
+    """Return what the sandboxes of these and all known deployments could write at their start."""
+    return [path for one in (*deployments, *lookup.list_known()) for path in _read_writable(one)]
 
 
 @contextmanager
@@ -55,12 +58,7 @@ def _is_writable(entry: Path, writable: Sequence[Path]) -> bool:
         return False
     if not entry.is_absolute():
         return True
-    try:
-        real, links = trace_links(entry)
-    except OSError:
-        return True
-    folders = [Path(os.path.realpath(path)) for path in writable]
-    return any(is_within(step, folders) for step in (*links, real))
+    return passes_through(entry, [Path(os.path.realpath(path)) for path in writable])
 
 
 def _read_writable(deployment: Path) -> Iterator[Path]:

@@ -3,7 +3,6 @@
 import argparse
 import os
 import shlex
-import shutil
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,6 +21,10 @@ from corral.local.stack.own_agent import INHERITED
 
 LOGINS: Final = {vendor.program: vendor.login_arguments for vendor in VENDORS}
 LOGIN_VARIABLES: Final = {"NO_BROWSER": "1", "GEMINI_CLI_TRUST_WORKSPACE": "true"}  # as the presets
+_RUN_IF_VISIBLE: Final = """command -v "$1" >/dev/null && exec "$@"
+printf "sandbox: cannot run '%s': no such executable in the agent's sandbox\\n" "$1" >&2
+echo "  if it is one of your tools, start the agent with --sandbox-tools" >&2
+exit 64"""
 
 
 def read_plan(directory: Path, agent: str | None) -> SandboxPlan:
@@ -48,13 +51,13 @@ def build_login_command(plan: SandboxPlan) -> list[str]:
 
 def execute_inside(plan: SandboxPlan, command: Sequence[str]) -> NoReturn:
     sandbox, directory = Sandbox(plan), plan.workplaces[0]
-    search_path = os.environ.get("PATH", os.defpath)
-    if "/" not in command[0] and shutil.which(command[0]) is None:
-        raise UsageError(f"cannot run {command[0]!r}: no such executable")
+    search_path = plan.variables.get("PATH") or os.environ.get("PATH", os.defpath)
     sandbox.check()
-    prefix = sandbox.build_prefix(command, search_path, directory, Grant([directory]))
+    prefix = sandbox.build_prefix([plan.program], search_path, directory, Grant(plan.workplaces))
+    prefix += ["/bin/sh", "-c", _RUN_IF_VISIBLE, "sandbox"]
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}
+    variables |= sandbox.default_variables
     os.execve(prefix[0], [*prefix, *command], variables | sandbox.variables | LOGIN_VARIABLES)
 
 

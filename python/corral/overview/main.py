@@ -418,20 +418,21 @@ def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> li
     checks = [units.check_units, host.check_secrets, public.check_public, egress.check_egress]
     on_host = of_modules and command == "doctor"
     of_host = [line for check in checks if on_host for line in check(variables, within_s)]
-    of_files = _check_presets(others) if command == "doctor" else []
+    of_files = _check_settings(others) if command == "doctor" else []
     return of_stopped + of_host + of_files + asyncio.run(ask_all())
 
 
-def _check_presets(directories: Sequence[Path]) -> list[Any]:
+def _check_settings(directories: Sequence[Path]) -> list[Any]:
     if not directories:
         return []
     from corral.local.config.file import check_presets
+    from corral.local.config.sandboxes import check_stored
     from corral.overview.lines import Line
 
     return [
-        Line("corral", found.check, "warn", found.text, found.hint, "preset_expanded")
+        Line("corral", found.check, "warn", found.text, found.hint, found.code)
         for directory in directories
-        for found in check_presets(directory)
+        for found in (*check_presets(directory), *check_stored(directory))
     ]
 
 

@@ -22,6 +22,7 @@ from corral.local.config.paths import locate, locate_command
 from corral.local.stack import own_agent
 from corral.local.stack.own_agent import Chat, OwnAgent
 from corral.local.stack.topology import render_source
+from corral.local.tools import installations
 
 
 class LocalKeys(BaseModel):
@@ -39,6 +40,8 @@ class LocalKeys(BaseModel):
     sandbox: bool = False
     sandbox_readable: tuple[Text, ...] = ()
     sandbox_writable: tuple[Text, ...] = ()
+    sandbox_tools: tuple[Text, ...] = ()
+    sandbox_variables: dict[str, Text] = {}
 
     @property
     def chat(self) -> Chat | None:
@@ -92,6 +95,8 @@ def read_bridge_settings(table: Mapping[str, Any]) -> dict[str, Any]:
 
 def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) -> OwnAgent:
     """Read an agent that runs here. Raises `ConfigError`, which begins with the key."""
+    if isinstance(table.get("sandbox_tools"), bool):
+        raise ConfigError("sandbox_tools: is a list of paths, which --sandbox-tools --save writes")
     local = strictjson.parse(LocalKeys, _to_json(_select(table, LOCAL_KEYS)))
     if any("=" in name for name in local.env):
         raise ConfigError("env: takes names, not NAME=value; put values in a file of env_files")
@@ -110,17 +115,23 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
         )
     if (local.sandbox_readable or local.sandbox_writable) and "sandbox" not in table:
         raise ConfigError("sandbox: must be true for sandbox_readable and sandbox_writable")
+    if (local.sandbox_tools or local.sandbox_variables) and "sandbox" not in table:
+        raise ConfigError("sandbox: must be true for sandbox_tools and sandbox_variables")
+    if local.sandbox_variables.keys() - installations.VARIABLES:
+        raise ConfigError(f"sandbox_variables: takes only {', '.join(installations.VARIABLES)}")
     agent = OwnAgent(runner, directory, list(local.env), env_files, source=source, chat=local.chat)
     return replace(agent, **read_sandbox_keys(table, folder))
 
 
 def read_sandbox_keys(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     """Return a valid table's settings as fields of `OwnAgent`."""
-    switch, *lists = own_agent.SANDBOX_KEYS
-    if not table.get(switch):
+    if not table.get("sandbox"):
         return {}
+    lists = (*own_agent.SANDBOX_LISTS, "sandbox_tools")
     located = {key: [locate(path, folder) for path in table.get(key, ())] for key in lists}
-    return {switch: True, **located}
+    given = table.get("sandbox_variables", {})
+    variables = {name: locate(path, folder) for name, path in given.items()}
+    return {"sandbox": True, "sandbox_variables": variables, **located}
 
 
 def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[str, Any]:
@@ -209,6 +220,8 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
         "sandbox": agent.sandbox,
         "sandbox_readable": list(agent.sandbox_readable),
         "sandbox_writable": list(agent.sandbox_writable),
+        "sandbox_tools": list(agent.sandbox_tools),
+        "sandbox_variables": dict(agent.sandbox_variables),
     }
     return table | dict(agent.source) | {key: value for key, value in optional.items() if value}
 

@@ -30,6 +30,7 @@ from corral.local.config import (
     hand_edits,
     last_start,
     paths,
+    sandbox_tools,
     sandboxes,
     toml_text,
 )
@@ -128,6 +129,7 @@ class Configuration:
         for name, agent in self.description.agents.items():
             try:
                 (replace(agent, directory="/") if self._needs_work_folder(name) else agent).check()
+                sandboxes.warn_of_hidden(name, agent)
             except (CorralError, OSError) as error:
                 if only_warn:
                     _note(f"warning: agent {name}: {error}")
@@ -192,6 +194,9 @@ def configure(
     name = _choose_agent(given, file, has_program=bool(program))
     if table := _patch_agent(given, file, name, program, amends=amends):
         tables.setdefault("agents", {})[name] = table
+    if getattr(given, "sandbox_tools", False):
+        local = description.read_local_agents(tables, file.path.parent, given.dir)
+        sandbox_tools.add_tools(table, local.values(), given.dir)
     if getattr(given, "sandbox", None):
         for other, table in tables["agents"].items():
             if not table.get("sandbox"):

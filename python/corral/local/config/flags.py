@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
@@ -18,14 +18,13 @@ from corral.local.config.toml_text import Tables
 from corral.local.stack import projects
 from corral.local.stack.own_agent import (
     SANDBOX_KEYS,
+    SANDBOX_LISTS,
     SYSTEM_OPTION,
     OwnAgent,
     http_url,
     runs_chat_script,
     set_system_prompt,
 )
-
-_SANDBOX_LISTS: Final = SANDBOX_KEYS[1:]
 
 
 def _parse_command(text: str) -> list[str]:
@@ -63,6 +62,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--env-file", action="append", default=[], metavar="FILE", help="pass on NAME=value lines")
     hides = "hide your home, secrets and processes from it; needs bubblewrap"
     add("--sandbox", action=argparse.BooleanOptionalAction, help=hides)
+    add(
+        "--sandbox-tools", action="store_true", help="let it run the tools on your PATH; lists them"
+    )
     for flag, verb in (("--sandbox-readable", "read"), ("--sandbox-writable", "write")):
         add(flag, action="append", metavar="PATH", help=f"let it {verb} this too; repeatable")
 
@@ -158,7 +160,7 @@ def read_lists(given: argparse.Namespace) -> Tables:
             hint="export the variable, or use --env-file",
         )
     lists = {"env": list(given.env), "env_files": [locate(file) for file in given.env_file]}
-    for key in _SANDBOX_LISTS:
+    for key in SANDBOX_LISTS:
         lists[key] = [locate(path) for path in getattr(given, key, None) or ()]
     if given.allow_mode:
         lists["modes"] = [*AcpRunner.model_fields["modes"].default, *given.allow_mode]
@@ -191,13 +193,15 @@ def _read_settings(table: Tables, given: argparse.Namespace) -> Tables:
 
 def _read_sandbox_switch(table: Tables, given: argparse.Namespace) -> Tables:
     wanted = getattr(given, "sandbox", None)
-    has_paths = any(getattr(given, key, None) for key in _SANDBOX_LISTS)
+    has_paths = any(getattr(given, key, None) for key in (*SANDBOX_LISTS, "sandbox_tools"))
     if (wanted or has_paths) and not agents.runs_here(table):
         hint = "add --preset, --model-url or -- COMMAND; it cannot confine an --a2a server"
         raise UsageError("--sandbox needs an agent that Corral starts", hint=hint)
     is_confined = table.get("sandbox") if wanted is None else wanted
     if has_paths and not is_confined:
-        raise UsageError("--sandbox-readable and --sandbox-writable need --sandbox")
+        raise UsageError(
+            "--sandbox-tools, --sandbox-readable and --sandbox-writable need --sandbox"
+        )
     if wanted or (wanted is False and "sandbox" in table):
         return {"sandbox": wanted}
     return {}

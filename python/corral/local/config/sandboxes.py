@@ -5,16 +5,18 @@ import os
 import pwd
 import shlex
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from corral.core.errors import ConfigError
+from corral.core.diagnosis.findings import Finding
+from corral.core.errors import ConfigError, CorralError
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.repository import follow_git_file
 from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.cowboy.runner.sandbox.layout import TEMPORARY, is_within
+from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local import hints, unit_file
 from corral.local.config import paths
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
@@ -22,6 +24,7 @@ from corral.local.servers.redis import write_private
 from corral.local.stack import location, trust
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import IMPORT_ROOT
+from corral.local.tools import installations, visibility
 
 HOMES_FOLDER: Final = location.HOMES_FOLDER
 
@@ -40,6 +43,9 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
         unit_file.find_path().parent,
         *map(Path, _list_secret_files(described)),
     )
+    excluded = [
+        Path(os.path.realpath(path)) for path in (*hidden, *list_writable(confined.values()))
+    ]
     for name, agent in confined.items():
         _check_paths(name, agent, directory)
         servers = [
@@ -47,14 +53,17 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
         ]
         # A local MCP server runs inside, and reads its secrets itself.
         secrets = [path for server in servers for path in mcp.list_server_secrets(server)]
+        tools = _select_tools(name, agent, excluded)
+        tokens = [file for path in tools for file in installations.list_settings_files(path)]
         plan = SandboxPlan(
             home=directory / HOMES_FOLDER / name,
             user_home=Path.home(),
             program=agent.runner["command"][0],
-            readable=tuple(map(Path, (*agent.sandbox_readable, *secrets))),
+            variables=agent.sandbox_variables,
+            readable=(*map(Path, (*agent.sandbox_readable, *secrets)), *tools),
             writable=tuple(map(Path, agent.sandbox_writable)),
             workplaces=(Path(agent.directory), *_list_projects(agent, "shared")),
-            hidden=(*hidden, agent.directory / location.OLD_PARENT),
+            hidden=(*hidden, *tokens, agent.directory / location.OLD_PARENT),
             frozen=(config.absolute(), *_protect_sources(name, agent), *_protect_code(agent)),
             helpers=tuple((server["command"], *server.get("args", ())) for server in servers),
         )
@@ -62,6 +71,24 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
     # The agent reaches loopback, and could otherwise register and write to the other agents.
     synapse = {"enable_registration": False, **described.synapse}
     return replace(described, agents={**described.agents, **confined}, synapse=synapse)
+
+
+def list_writable(agents: Iterable[OwnAgent]) -> Iterator[Path]:
+    """Yield what the settings let the sandboxed agents write."""
+    for agent in agents:
+        if agent.sandbox:
+            yield from map(Path, (agent.directory, *agent.sandbox_writable))
+            yield from _list_projects(agent, "shared")
+
+
+def _select_tools(name: str, agent: OwnAgent, excluded: list[Path]) -> list[Path]:
+    """Return the saved tools, without those that are now secret or that an agent can change."""
+    tools = [path for path in map(Path, agent.sandbox_tools) if not passes_through(path, excluded)]
+    for path in tools:
+        if installations.holds_secrets(path):
+            problem = f"agents.{name}.sandbox_tools: {path} may hold tokens"
+            raise ConfigError(problem, hint="name only the programs and installations in it")
+    return tools
 
 
 def _list_projects(agent: OwnAgent, checkout: str) -> list[Path]:
@@ -121,6 +148,7 @@ def _check_paths(name: str, agent: OwnAgent, directory: Path) -> None:
         "projects": [project["path"] for project in agent.runner.get("projects", {}).values()],
         "sandbox_readable": agent.sandbox_readable,
         "sandbox_writable": agent.sandbox_writable,
+        "sandbox_tools": agent.sandbox_tools,
     }
     for key, values in settings.items():
         for path in values:
@@ -146,6 +174,40 @@ def _name_exposed(path: Path, deployment: Path) -> str:
     return ""
 
 
+def warn_of_hidden(name: str, agent: OwnAgent) -> None:
+    if agent.sandbox_plan:
+        for found in visibility.find_hidden(name, _complete_plan(agent)):
+            print(f"up: warning: agent {name}: {found.text}\n  {found.hint}", file=sys.stderr)
+
+
+def check_stored(directory: Path) -> list[Finding]:
+    """Return the doctor's warnings about the sandboxes of the last start."""
+    found: list[Finding] = []
+    for name, file in list_stored(directory).items():
+        with contextlib.suppress(OSError, ValueError):  # the next start rewrites it
+            found += visibility.find_hidden(
+                name, SandboxPlan.model_validate_json(file.read_bytes())
+            )
+    return found
+
+
+def _complete_plan(agent: OwnAgent) -> SandboxPlan:
+    """Add the agent's command and path variables, so that other commands see what it sees."""
+    plan = agent.plan_sandbox()
+    given = agent.select_variables()
+    with contextlib.suppress(CorralError, OSError):  # the agent's own check reports it
+        given = agent.environment()
+    given |= agent.runner.get("environment", {})
+    names = ("PATH", *visibility.PATH_VARIABLES, *installations.VARIABLES)
+    variables = {name: given[name] for name in names if name in given and given[name].isprintable()}
+    changes = {
+        "variables": {**plan.variables, **variables},
+        "helpers": (*plan.helpers, tuple(agent.runner["command"])),
+        "needed": tuple(visibility.list_named_paths(agent.runner, variables)),
+    }
+    return plan.model_copy(update=changes)
+
+
 def list_stored(directory: Path) -> dict[str, Path]:
     """Return the file with each sandboxed agent's plan of the last start."""
     return {path.stem: path for path in sorted((directory / HOMES_FOLDER).glob("*.json"))}
@@ -161,7 +223,7 @@ def store_plans(agents: Mapping[str, OwnAgent], directory: Path) -> None:
             folder.mkdir(mode=0o700, exist_ok=True)
         if stored.pop(name, None) is None:
             print(_explain_change(name, plan, directory), file=sys.stderr, flush=True)
-        write_private(plan.home.with_suffix(".json"), plan.model_dump_json())
+        write_private(plan.home.with_suffix(".json"), _complete_plan(agent).model_dump_json())
     for path in stored.values():
         path.unlink()
 

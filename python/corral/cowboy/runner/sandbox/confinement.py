@@ -46,6 +46,8 @@ class SandboxPlan(BaseModel):
     home: Path
     user_home: Path
     program: str = ""
+    variables: Mapping[str, str] = {}  # paths only; the agent's own variables override them
+    needed: tuple[tuple[str, Path], ...] = ()  # settings and the paths that they name; not mounted
     readable: tuple[Path, ...] = ()
     writable: tuple[Path, ...] = ()
     workplaces: tuple[Path, ...] = ()  # writable for the processes that work there
@@ -70,6 +72,8 @@ class Sandbox:
         self.plan = plan
         self.variables = {"HOME": str(plan.home), "TMPDIR": TEMPORARY}
         self._has_worked = False
+        login_script = Path(__file__).with_name("login_path.sh")
+        self.default_variables = {"BASH_ENV": str(login_script), **plan.variables}
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
         # All of Corral's virtual environment is read-only, because its links are trusted.
         self._own = own if sys.prefix == sys.base_prefix else [*own, Path(sys.prefix)]
@@ -120,6 +124,11 @@ class Sandbox:
         self, command: Sequence[str], search_path: str, directory: Path, grant: Grant
     ) -> list[str]:
         """Return the words that go before the command. Raises `ConfigError` and `OSError`."""
+        arguments = build_arguments(self.build_layout(command, search_path, grant), directory)
+        return [self._find_bubblewrap(), "--setenv", "CORRAL_AGENT_PATH", search_path, *arguments]
+
+    def build_layout(self, command: Sequence[str], search_path: str, grant: Grant) -> Layout:
+        """Return what the command would see. Raises `ConfigError` and `OSError`."""
         plan, layout = self.plan, Layout()
         changeable = self._list_changeable()
         commands = (command, *plan.helpers)
@@ -144,7 +153,7 @@ class Sandbox:
             if layout.find_access(path) is Access.WRITE:
                 mounts[path] = Access.READ
         layout.fixed = self._resolve(plan.workplaces, Layout())
-        return [self._find_bubblewrap(), *build_arguments(layout, directory)]
+        return layout
 
     def list_hidden(self, folder: Path) -> list[Path]:
         """Return the real paths below a visible folder that the agent cannot see."""

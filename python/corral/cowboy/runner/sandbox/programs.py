@@ -32,6 +32,15 @@ def trace_links(path: Path) -> tuple[Path, dict[Path, Path]]:
     return real, links
 
 
+def passes_through(path: Path, folders: Sequence[Path]) -> bool:
+    """Whether a path, or a link on the way, is in one of these real folders. True if unknown."""
+    try:
+        real, links = trace_links(path)
+    except OSError:
+        return True
+    return any(is_within(step, folders) for step in (*links, real))
+
+
 def list_program_paths(
     command: Sequence[str], search_path: str, writable: Sequence[Path] = ()
 ) -> list[Path]:
@@ -50,7 +59,7 @@ def list_program_paths(
         if not found or not found.startswith("/") or not os.path.isfile(found):  # noqa: PTH113
             continue
         real, links = trace_links(Path(found))
-        needed = _list_companions(real)
+        needed = list_companions(real)
         steps = [*links, real]
         if changeable := next((step for step in steps if is_within(step, writable)), None):
             paths += [folder for folder in writable if changeable.is_relative_to(folder)]
@@ -62,7 +71,8 @@ def list_program_paths(
     return paths
 
 
-def _list_companions(program: Path) -> list[str]:
+def list_companions(program: Path) -> list[str]:
+    """Return a script's interpreter, or the programs that come with Node.js."""
     if program.name == "node":
         return ["npm", "npx"]
     try:

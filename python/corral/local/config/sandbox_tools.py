@@ -1,0 +1,45 @@
+"""`--sandbox-tools`: write the user's tools into an agent's table, and print what that shows."""
+
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from corral.core.text import printable
+from corral.local import own_path
+from corral.local.config import sandboxes
+from corral.local.config.toml_text import Tables
+from corral.local.stack import location
+from corral.local.stack.own_agent import TOOL_KEYS, OwnAgent
+from corral.local.tools.discovery import Tools, find_tools
+from corral.local.tools.visibility import format_names
+
+
+def add_tools(table: Tables, agents: Iterable[OwnAgent], directory: Path) -> None:
+    """Replace the table's tools with those on this process's PATH."""
+    excluded = [directory, location.find_state_folder(), *own_path.list_writable([directory])]
+    excluded += sandboxes.list_writable(agents)
+    real = [Path(os.path.realpath(path)) for path in excluded]
+    tools = find_tools(os.environ.get("PATH", os.defpath), real)
+    table["sandbox_tools"] = [str(path) for path in tools.paths]
+    table["sandbox_variables"] = tools.variables
+    for key in TOOL_KEYS:
+        if not table[key]:
+            del table[key]
+    for line in _describe_tools(tools):
+        print(printable(line), file=sys.stderr, flush=True)
+
+
+def _describe_tools(tools: Tools) -> Iterator[str]:
+    yield f"up: --sandbox-tools found: {format_names(tools.names) or 'only system programs'}"
+    folders: dict[Path, list[str]] = {}
+    for path in tools.paths:
+        folders.setdefault(path.parent, []).append(path.name)
+    for folder, names in folders.items():
+        yield f"  read-only in {folder}: {', '.join(names)}"
+    for name, value in tools.variables.items():
+        yield f"  variable {name}={value}"
+    for path in tools.withheld:
+        yield f"  not shown: {path} seems to hold a secret; if not, add it to sandbox_readable"
+    if "MISE_DATA_DIR" in tools.variables:
+        yield "  not shown: mise's config.toml, which can hold secrets. Its default versions need it"
