@@ -50,10 +50,13 @@ def build_login_command(plan: SandboxPlan) -> list[str]:
 
 
 def execute_inside(plan: SandboxPlan, command: Sequence[str]) -> NoReturn:
-    sandbox, directory = Sandbox(plan), plan.workplaces[0]
+    """Run a command with the agent's view. It works in the current shared project, if any."""
+    sandbox = Sandbox(plan)
+    around = [one for one in plan.workplaces if Path.cwd().is_relative_to(os.path.realpath(one))]
+    directory = max(around, default=plan.workplaces[0])
     search_path = plan.variables.get("PATH") or os.environ.get("PATH", os.defpath)
     sandbox.check()
-    prefix = sandbox.build_prefix([plan.program], search_path, directory, Grant(plan.workplaces))
+    prefix = sandbox.build_prefix([plan.program], search_path, directory, Grant([directory]))
     prefix += ["/bin/sh", "-c", _RUN_IF_VISIBLE, "sandbox"]
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}

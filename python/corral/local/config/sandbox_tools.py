@@ -42,4 +42,4 @@ def _describe_tools(tools: Tools) -> Iterator[str]:
     for path in tools.withheld:
         yield f"  not shown: {path} seems to hold a secret; if not, add it to sandbox_readable"
     if "MISE_DATA_DIR" in tools.variables:
-        yield "  not shown: mise's config.toml, which can hold secrets. Its default versions need it"
+        yield "  not shown: mise's config.toml, which has its default versions and maybe secrets"
