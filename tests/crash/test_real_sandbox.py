@@ -11,7 +11,7 @@ from corral.local.servers.wait import until
 from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.crash.test_real_agents import MCP_SERVER, call
-from tests.harness.agents.lab import AGENTS, ENVIRONMENT, AgentLab, home_files, write
+from tests.harness.agents.lab import AGENTS, ENVIRONMENT, AgentLab, home_files, write, write_script
 
 NOBODY = 65_534
 # The lab has no network, so a login ends at its link, its menu or its first request.
@@ -23,12 +23,12 @@ LOGIN_SIGNS = {
 }
 
 
-def open_shell(lab):
+def open_shell(lab, *wrapper):
     user = []
     if os.geteuid() == 0:
         subprocess.run(["chown", "-R", f"{NOBODY}:{NOBODY}", lab.root], check=True)
         user = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
-    python = ["env", f"PYTHONPATH={IMPORT_ROOT}", sys.executable, "-P"]
+    python = [*wrapper, "env", f"PYTHONPATH={IMPORT_ROOT}", sys.executable, "-P"]
     return Shell(lab.work, program=lab.command(*user, *python, "-m", "corral.overview.main"))
 
 
@@ -79,3 +79,17 @@ async def test_the_login_command_starts_the_presets_own_login(agent):
         async with shell.terminal("sandbox", "--login") as terminal:
             termios.tcsetwinsize(terminal.descriptor, (40, 120))
             assert "bwrap:" not in await terminal.shows(LOGIN_SIGNS[agent])
+
+
+@pytest.mark.parametrize("agent", ["claude", "codex"])
+def test_a_preset_runs_a_tool_from_the_home(agent):
+    with AgentLab() as lab:
+        base = lab.home / "up"
+        for name, content in home_files(str(lab.work)).items():
+            write(base / "homes/scout" / name, content)
+        write_script(lab.home / ".local/bin/mine", "echo ran >seen")
+        shell = open_shell(lab, "sh", "-c", 'PATH=$HOME/.local/bin:$PATH exec "$@"', "sh")
+        options = [f"--preset={agent}", "--permissions=allow", *(f"--env={n}" for n in ENVIRONMENT)]
+        with shell.up(f"--dir={base}", "--sandbox", "--sandbox-tools", *options):
+            shell.run("say", f"--dir={base}", "RUN{{mine}} THEN{{finished}}")
+        assert (lab.work / "seen").read_text() == "ran\n"
