@@ -57,3 +57,9 @@ def test_an_unusable_certificate_is_found_before_a_restart():
     FILE.write_text("agents_only = true\n[gateway]\ntls_cert_file = 'gone.pem'\n")
     with pytest.raises(ConfigError, match=r"state/gone\.pem"):
         start("").check_agents()
+
+
+def test_a_url_that_was_pasted_in_part_is_found_before_a_restart():
+    FILE.write_text("[agents.a]\nurl = 'https://127.0.0.1:1/a2a/a/#sha256=9f2c'\n")
+    with pytest.raises(ConfigError, match=r"agents\.a\.url: .* 64 hexadecimal"):
+        start("")

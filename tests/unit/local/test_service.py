@@ -94,6 +94,16 @@ def test_install_after_a_trial_means_the_service_and_keeps_its_key(served, trial
     assert unit_file.read_variables(served)["KEY"] == "saved"
 
 
+def test_a_service_of_agents_keeps_its_address_and_starts_no_bridge(trial):
+    run("service install --agents-only --listen 127.0.0.1:1 -- cat", 1)
+    run("service install -- tac", 1)
+    assert unit_file.read_directory() != trial
+    assert "--bridge" not in unit_file.find_path().read_text()
+    saved = run("up --check").stdout
+    assert "agents_only = true" in saved
+    assert 'listen = "127.0.0.1:1"' in saved
+
+
 def test_install_with_a_new_agent_says_what_it_replaces(served):
     printed = run("service install -- tac", 1).stderr
     assert "agent scout: tac replaces cat" in printed

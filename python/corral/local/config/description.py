@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from corral.bridge.a2a.address import Address
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import ConfigError
 from corral.core.settings import load
@@ -271,6 +272,11 @@ def _validate_services(description: Description) -> None:
     with _errors_below("bridge"):
         agents.check_keys(bridge, BridgeSettings.model_fields)
         load(BridgeSettings, **bridge)
+    for name, entry in entries.items():
+        try:
+            Address.parse(entry["url"])
+        except ConfigError as error:
+            raise ConfigError(f"agents.{name}.url: {error}") from None
     _validate_gateway(description.gateway)
 
 
