@@ -6,15 +6,15 @@ its notice is posted, so the ledger holds no content.
 
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
-from corral.bridge import projects
+from corral.bridge import projects, wait_causes
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.keywords import CANCEL_PATTERN
-from corral.bridge.ledger.conversations import SQL
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.messages import NOTICES
@@ -83,6 +83,7 @@ class Invocation:
     policy: Policy
     ledger: Ledger
     directory: RoomDirectory
+    waits: Waits = field(default_factory=Waits)
 
 
 @dataclass(frozen=True)
@@ -117,7 +118,7 @@ async def _list_agents(call: Invocation) -> str | Problem:
 
 
 async def _list_requests(call: Invocation) -> str:
-    return format_status(await call.ledger.fetch(SQL["room_status"], call.room_id))
+    return format_status(await call.waits.list_room(call.ledger, call.room_id))
 
 
 NEW: Final = RoomCommand(
@@ -198,11 +199,19 @@ def format_agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
     return "\n".join(["Agents you can use:", *lines])
 
 
+def _describe_job(job: Mapping[str, Any]) -> str:
+    cause = job.get("waits_for") or ""
+    state = _STATES.get(job["state"], "waiting" if cause else "working")
+    if cause in {wait_causes.Cause.ANSWER, wait_causes.Cause.CANCEL}:
+        state = "waiting"
+    summary = f"{state} ({job['age_s']:.0f} s old)"
+    detail = wait_causes.TEXTS.get(cause) or job.get("step")
+    return f"{summary}. {detail}" if detail else summary
+
+
 def format_status(jobs: Sequence[Mapping[str, Any]]) -> str:
     lines = [
-        f"{number}. {job['ghost']} for `{job['sender'].replace('`', '')}`: "
-        f"{_STATES.get(job['state'], 'working')} ({job['age_s']:.0f} s old)"
-        + (f". {job['step']}" if job.get("step") else "")
+        f"{number}. {job['ghost']} for `{job['sender'].replace('`', '')}`: {_describe_job(job)}"
         for number, job in enumerate(jobs, 1)
     ]
     return "\n".join(["Open requests:", *lines]) if jobs else "No open requests in this room."

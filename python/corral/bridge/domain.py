@@ -218,7 +218,7 @@ TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.D
 # Outcomes after which the asker may send `!retry`.
 RETRYABLE: Final = (
     Reason.TASK_INTERRUPTED, Reason.TASK_LOST, Reason.TASK_TIMEOUT, Reason.TASK_UNREACHABLE,
-    Reason.CALL_UNCERTAIN, Reason.NOT_APPROVED,
+    Reason.CALL_UNCERTAIN, Reason.NOT_APPROVED, Reason.AGENT_UNREACHABLE,
 )  # fmt: skip
 # Their notices deny a run or an approval, or ask for a repeat. A restored job has no proof.
 NOT_RUN: Final = (

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from corral.bridge import wait_causes
 from corral.bridge.domain import ControlKind, ControlState, Origin, Reason, State
 
 OPERATOR: Final = "operator"
@@ -74,6 +75,8 @@ def _describe_open_job(row: Row) -> list[str]:
     lines = []
     if step := describe_next_step(row):
         lines.append(f"{step.capitalize()}.")
+    if wait := wait_causes.TEXTS.get(row.get("wait_cause") or ""):
+        lines.append(wait)
     if row["lease_owner"]:
         lines.append(f"Worker {row['lease_owner']} {_describe_lease(row)}.")
     elif row["due_in_s"] > 0:
@@ -106,6 +109,8 @@ def _describe_ended_job(row: Row) -> list[str]:
     if row["canceled_by"] and row["reason"] in ("canceled", "task_canceled"):
         when = "" if row["task_id"] else ", before the agent was called"
         lines.append(f"It was canceled by {row['canceled_by']}{when}.")
+    if row.get("owes_cancellation"):
+        lines.append("The agent has not confirmed the task's cancellation yet.")
     shown_as = row["edit_event_id"] or row["primary_event_id"] or row["notice_event_id"]
     if shown_as:
         lines.append(f"The result was posted as {shown_as}.")

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
+from corral.bridge.a2a.errors import OFFLINE_CODES
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.ledger import listing
@@ -35,6 +36,7 @@ _CAUSES: Final[Mapping[str, str]] = {
 _OVERDUE: Final = f"no reply for {OVERDUE_MS // 60_000} minutes"
 # By a job's error code, or else by its state.
 _OBSTACLES: Final = {
+    **{code: f"the agent is offline ({code})" for code in OFFLINE_CODES},
     "task_not_started": "the gateway cannot pass it to Redis, which may be full or down",
     "awaiting_task": _OVERDUE,
     "a2a_prepared": _OVERDUE,

@@ -179,6 +179,7 @@ class NoticeKind(StrEnum):
     FOLLOW = "follow"  # join the successor of an upgraded room
     MOVED = "moved"  # the ghost has joined it; nothing is posted
     WAITING = "waiting"
+    DELAYED = "delayed"  # says what a request waits for
     AUTH_FAILED = "auth_failed"
     AGENT_REMOVED = "agent_removed"  # the ledger keeps one for each room and ghost
     RETRY = "retry"  # only names the command: a retry is a job

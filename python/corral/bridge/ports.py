@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 
 from corral.core.wire.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
 from corral.core.wire.chats import Chat
+from corral.core.wire.waits import Wait
 
 # ---- A2A --------------------------------------------------------------------------------------
 
@@ -50,6 +51,8 @@ class TaskView:
     cost: float = 0.0  # so far, if the agent reports it
     cost_pending: bool = False  # the task has ended, but its cost is still to come
     asks_approval: bool = field(default=False, compare=False)  # for a tool, if that is known
+    wait: Wait | None = None  # why its turn has not started, if the agent says so
+    actions: str = ""  # what a cancelled turn had done, likewise
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +178,9 @@ class Card:
     schedule_context: bool = field(default=False, compare=False)  # it wants one with each message
     chat: bool = field(default=False, compare=False)  # it wants each message's chat described
     turn_timeout_s: float | None = field(default=None, compare=False)
+    approval_timeout_s: float | None = field(default=None, compare=False)
+    # Set if the agent reports what its tasks wait for, and its runner times their turns.
+    wait_timeout_s: float | None = field(default=None, compare=False)
 
 
 CardResult = Card | Unreachable | AuthFailed | Refused

@@ -6,6 +6,7 @@ import dataclasses
 import functools
 import signal
 import time
+from collections import ChainMap
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -48,6 +49,7 @@ from corral.bridge.ledger.database import (
 )
 from corral.bridge.ledger.leader_lock import Replica
 from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.waits import Waits
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.matrix.activity import Activity
 from corral.bridge.matrix.addresses import resolve_room
@@ -152,6 +154,7 @@ def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:
             oauth=_oauth_client(agent),
             task_timeout_s=agent.task_timeout_s or settings.task_timeout_s,
             input_wait_timeout_s=agent.input_wait_timeout_s or settings.input_wait_timeout_s,
+            unset=settings.list_unset_limits(key),
         )
         for key, agent in settings.agents.items()
     }
@@ -175,9 +178,12 @@ def job_policy(settings: BridgeSettings) -> Policy:
             agent.reconcile,
             agent.idempotent,
             agent.input_wait_timeout_s,
+            is_task_timeout_set="task_timeout_s" not in settings.list_unset_limits(key),
+            is_input_timeout_set="input_wait_timeout_s" not in settings.list_unset_limits(key),
         )
         for key, agent in settings.agents.items()
     }
+    given = settings.model_fields_set
     return Policy(
         agents,
         settings.limits,
@@ -193,6 +199,21 @@ def job_policy(settings: BridgeSettings) -> Policy:
         agent_concurrency=settings.apply_agent_share(settings.concurrency),
         poll_attempts_max=settings.poll_attempts,
         partial_output_interval_s=settings.partial_output_interval_s,
+        offline_wait_s=settings.offline_wait_s,
+        is_attempt_limit_set="attempts_max" in given,
+        is_poll_limit_set="attempts_max" in given or settings.poll_attempts_max is not None,
+        is_recovery_limit_set="reconcile_timeout_s" in given,
+    )
+
+
+def _describe_waits(settings: BridgeSettings) -> Waits:
+    policy = job_policy(settings)
+    return Waits(
+        order_per_conversation=policy.order_per_conversation,
+        concurrency=settings.concurrency,
+        agent_concurrency=policy.agent_concurrency,
+        message_age_max_s=settings.message_age_max_s or None,
+        offline_wait_s=None if policy.is_attempt_limit_set else policy.offline_wait_s,
     )
 
 
@@ -261,6 +282,10 @@ class Bridge:
         self._open_by_default = False
         self._access = settings.intake_policy()  # until the ledger's defaults are known
         self._users = users(settings)
+        self._card_prompt_limits: dict[str, int] = {}
+        rules = settings.room_rules()
+        prompt_limits = ChainMap(dict(rules.prompt_max_bytes), self._card_prompt_limits)
+        self._rules = dataclasses.replace(rules, prompt_max_bytes=prompt_limits)
         self._hooks = load_hooks(settings.webhooks)
         self._directory: RoomDirectory | None = None
         self._rejected_ghosts: set[str] = set()
@@ -300,7 +325,7 @@ class Bridge:
             by_power=settings.cancel_power_level is not None,
             denied=self.counts.count_denial,
         )
-        agents = HttpAgents(agent_targets(settings))
+        agents = HttpAgents(agent_targets(settings), prompt_limits=self._card_prompt_limits)
         size = min(POOL_MAX, settings.concurrency + POOL_SPARE)
         try:
             async with (
@@ -310,7 +335,7 @@ class Bridge:
                 self._ledger = ledger
                 directory, activity = RoomDirectory(rooms), Activity(rooms)
                 self._directory = directory
-                rules, access = settings.room_rules(), self._access
+                rules, access = self._rules, self._access
                 homeserver = Homeserver(
                     rooms, directory, activity, rules, self.replica.active.is_set, access
                 )
@@ -366,6 +391,7 @@ class Bridge:
             return
         hook_rooms = HookRooms(self.settings.webhooks, ledger, rooms, directory)
         webhooks = WebhookServer(self.settings, self._hooks, ledger, hook_rooms, self.metrics)
+        webhooks.prompt_limits = self._rules.prompt_max_bytes
         async with webhooks.listen():
             yield [webhooks.run]
 
@@ -412,7 +438,12 @@ class Bridge:
     def _build_late_watcher(self, ledger: Ledger, agents: HttpAgents) -> Loop:
         settings, refusal = self.settings, self._access.access_refusal
         watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts)
-        return lambda: watcher.run(settings.agents, self.replica.active)
+        gateways = {
+            key
+            for key, agent in settings.agents.items()
+            if agent.idempotent or agent.url.startswith("unix:")
+        }
+        return lambda: watcher.run(settings.agents, self.replica.active, gateways)
 
     def _build_intake(
         self,
@@ -431,8 +462,9 @@ class Bridge:
         profiles |= {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}
         notices = RoomNotices(ledger, rooms, directory, policy, profiles)
         notices.order_per_conversation = settings.order == "conversation"
+        notices.waits = _describe_waits(settings)
         lookups = Lookups(rooms, directory, store)
-        addressing = Addressing(self._users, policy, settings.room_rules(), store, lookups)
+        addressing = Addressing(self._users, policy, self._rules, store, lookups)
         joining: InviteHandler = InviteHandler(
             rooms,
             policy,

@@ -5,13 +5,10 @@ Names of durations end in their unit. Pass secrets (`as_token`, `hs_token`, `dat
 
 import re
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from typing import Literal, Self
 from zoneinfo import ZoneInfoNotFoundError
 
 from pydantic import (
-    BaseModel,
-    ConfigDict,
     Field,
     SecretStr,
     ValidationInfo,
@@ -21,7 +18,9 @@ from pydantic import (
 from pydantic_settings import SettingsConfigDict
 
 from corral.bridge import domain
-from corral.bridge.account_settings import USER_ID, check_accounts, check_senders, fill_defaults
+from corral.bridge.account_settings import check_accounts, check_senders, fill_defaults
+from corral.bridge.agent_settings import AgentSettings as AgentSettings  # noqa: PLC0414  re-exported
+from corral.bridge.agent_settings import BudgetSettings as BudgetSettings  # noqa: PLC0414  re-exported
 from corral.bridge.budgets import ANY, Budget, Budgets, Scope, load_zone
 from corral.bridge.libpq_url import parse_url
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
@@ -31,156 +30,6 @@ from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
 
 NETWORKS = ("discord", "gmessages", "meta", "signal", "slack", "telegram", "whatsapp")
-
-
-class BudgetSettings(BaseModel):
-    """Limits for one day. A limit that is unset does not apply, and 0 allows nothing."""
-
-    model_config = ConfigDict(
-        extra="forbid", frozen=True, hide_input_in_errors=True, allow_inf_nan=False
-    )
-
-    runs: int | None = Field(default=None, ge=0, description="Jobs that reach the agent.")
-    run_time_s: float | None = Field(
-        default=None, ge=0, description="Time that the agent works, without waiting for answers."
-    )
-    cost: float | None = Field(
-        default=None, ge=0, description="Cost that the agent reports, in its currency."
-    )
-
-
-class AgentSettings(BaseModel):
-    """One agent: its ghost in Matrix and its A2A address."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
-
-    url: str = Field(
-        description="`http://…`, `https://…` or `unix:/socket:/path`: the agent card if it ends in "
-        "`.json`, otherwise the base URL for card discovery."
-    )
-    localpart: str | None = Field(
-        default=None, description="Localpart of the ghost's user id. Unset: the agent's key."
-    )
-    account: str | None = Field(
-        default=None,
-        pattern=USER_ID,
-        max_length=255,
-        examples=["@bot:example.org"],
-        description="User id of an [ordinary Matrix account](accounts.md) that the agent uses "
-        "instead of a ghost. Either every agent has one, or none.",
-    )
-    account_password_file: Path | None = Field(
-        default=None, description="File with the account's password."
-    )
-    account_token_file: Path | None = Field(
-        default=None, description="File with an access token, in place of the password."
-    )
-    account_rate_per_min: float = Field(
-        default=12.0, ge=0, description="Events that the homeserver allows the account. 0: any."
-    )
-    replace_cross_signing: bool = Field(
-        default=False,
-        description="Replace cross-signing keys that another client gave the account, once.",
-    )
-    display_name: str | None = Field(default=None, description="The ghost's display name.")
-    protocol: Literal["1.0", "0.3"] | None = Field(
-        default=None, description="A2A version. Unset: taken from the card."
-    )
-    endpoint: str | None = Field(
-        default=None, description="Replaces the address that the card names."
-    )
-    token_file: Path | None = Field(default=None, description="File with the agent's bearer token.")
-    allowed_senders: tuple[str, ...] = Field(
-        default=(),
-        description="Users who may use this agent. Empty: no further restriction. Each user of a "
-        "coding agent can have it read the others' conversations.",
-    )
-    reconcile: bool = Field(
-        default=False, description="After a lost call, look for the task in the agent's list."
-    )
-    idempotent: bool = Field(
-        default=False,
-        description="Retry a possibly sent message, if the card also declares idempotency.",
-    )
-    request_timeout_s: float | None = Field(default=None, gt=0, le=3_600)
-    task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
-    input_wait_timeout_s: float | None = Field(default=None, gt=0, le=604_800)
-    subscribe: bool | None = Field(
-        default=None,
-        description="Subscribe to tasks if the card offers streaming. Unset: only with A2A 1.0.",
-    )
-    answer_max_bytes: int = Field(
-        default=8 * 1024 * 1024,
-        ge=1_024,
-        le=268_435_456,
-        description="Largest response from the agent. Files count in base64.",
-    )
-    allowed_rooms: tuple[str, ...] = Field(
-        default=(), description="Rooms in which this agent works. Empty: no further restriction."
-    )
-    allowed_inviters: tuple[str, ...] = Field(
-        default=(), description="Users who may invite this agent. Empty: no further restriction."
-    )
-    avatar: str | None = Field(
-        default=None, description="Path of an image file, or an `mxc://` URI."
-    )
-    description: str | None = Field(default=None, max_length=500, description="Shown by `!agents`.")
-    context: Literal["room", "thread"] = Field(
-        default="room", description="Keep one conversation per room, or one per thread."
-    )
-    history_messages: int = Field(
-        default=0,
-        ge=0,
-        le=100,
-        description="Add this many recent messages to each prompt, of those the asker may read.",
-    )
-    prompt_max_bytes: int | None = Field(
-        default=None,
-        ge=1,
-        description="Largest prompt that the agent accepts. Quotes, history and merged messages "
-        "are cut to fit; the asker's text never is.",
-    )
-    text_pieces: Literal["auto", "join", "separate", "last"] = Field(
-        default="auto", description="How several artifacts or messages become one reply."
-    )
-    api_key_file: Path | None = Field(default=None, description="File with the agent's API key.")
-    api_key_header: str | None = Field(
-        default=None,
-        pattern=r"^[A-Za-z0-9_-]{1,100}$",
-        description="Header that carries the API key. Unset: taken from the card.",
-    )
-    oauth_client_id: str | None = Field(
-        default=None, min_length=1, description="Client id for OAuth2 client credentials."
-    )
-    oauth_client_secret_file: Path | None = Field(
-        default=None, description="File with the OAuth2 client secret."
-    )
-    oauth_token_url: str | None = Field(
-        default=None, description="OAuth2 token endpoint. Unset: taken from the card."
-    )
-    oauth_scopes: tuple[str, ...] | None = Field(
-        default=None, description="OAuth2 scopes. Unset: those that the card requires."
-    )
-    budget: BudgetSettings | None = Field(
-        default=None, description="Replaces `agent_budget` for this agent."
-    )
-    unprompted_budget: BudgetSettings | None = Field(
-        default=None, description="Replaces the bridge's `unprompted_budget` for this agent."
-    )
-
-    @model_validator(mode="after")
-    def _check_credentials(self) -> Self:
-        oauth = self.oauth_client_id, self.oauth_client_secret_file
-        if any((*oauth, self.oauth_token_url, self.oauth_scopes)) and not all(oauth):
-            raise ValueError("OAuth2 needs both oauth_client_id and oauth_client_secret_file")
-        if self.oauth_client_id and self.token_file:
-            raise ValueError("set either token_file or oauth_client_id, not both")
-        if self.api_key_header and not self.api_key_file:
-            raise ValueError("api_key_header needs api_key_file")
-        secrets = list(filter(None, (self.account_password_file, self.account_token_file)))
-        if len(secrets) != bool(self.account):
-            raise ValueError("an account needs either account_password_file or account_token_file")
-        return self
 
 
 class BridgeSettings(ServiceSettings):
@@ -258,14 +107,24 @@ class BridgeSettings(ServiceSettings):
     retry_initial_s: float = Field(default=1.0, gt=0, le=3_600)
     retry_max_s: float = Field(default=30.0, gt=0, le=3_600)
     attempts_max: int = Field(
-        default=5, ge=1, le=100, description="Consecutive failures that end a job."
+        default=5,
+        ge=1,
+        le=100,
+        description="Consecutive failures that end a job. An offline agent counts as a failure "
+        "only if you set this.",
+    )
+    offline_wait_s: float = Field(
+        default=43_200.0,
+        gt=0,
+        le=604_800,
+        description="How long a request [waits for an offline agent](limits.md#waiting).",
     )
     poll_attempts_max: int | None = Field(
         default=None,
         ge=1,
         le=100_000,
         description="Consecutive failed polls that end a job. Unset: `attempts_max` if you set "
-        "that, otherwise 20 (about seven minutes).",
+        "that, otherwise 20, not counting those while the agent is offline.",
     )
     partial_output_interval_s: float = Field(
         default=2.0,
@@ -574,7 +433,7 @@ class BridgeSettings(ServiceSettings):
 
     @property
     def poll_attempts(self) -> int:
-        """The poll failure budget. The default outlasts a reboot of the agent's host."""
+        """The poll failure budget."""
         explicit = "attempts_max" in self.model_fields_set
         return self.poll_attempts_max or (self.attempts_max if explicit else 20)
 
@@ -612,6 +471,12 @@ class BridgeSettings(ServiceSettings):
         """An operator who has turned the rate limit off expects programs to write."""
         default = 20 if self.sender_rate_per_min else 0
         return default if self.loop_turns_max is None else self.loop_turns_max
+
+    def list_unset_limits(self, agent: str) -> frozenset[str]:
+        """Return the agent's limits that the operator has left to its gateway's card."""
+        own = self.agents[agent].model_dump(exclude_unset=True, exclude_none=True)
+        limits = frozenset({"task_timeout_s", "input_wait_timeout_s", "answer_max_bytes"})
+        return limits.difference(own, self.model_fields_set)
 
     def apply_agent_share(self, total: int) -> int | None:
         """Return one agent's part of a limit, or None if it may take all of it."""

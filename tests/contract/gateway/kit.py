@@ -16,7 +16,12 @@ from corral.gateway.service import Gateway
 
 CLIENTS = {"ann": "anns-token", "bob": "bobs-token"}
 AGENTS = {"scout": "looks around", "other": "another"}
-ENDS = {"say": State.COMPLETED, "ask": State.INPUT_REQUIRED, "fail": State.FAILED}
+ENDS = {
+    "begin": State.WORKING,
+    "say": State.COMPLETED,
+    "ask": State.INPUT_REQUIRED,
+    "fail": State.FAILED,
+}
 
 
 @contextlib.asynccontextmanager

@@ -60,6 +60,11 @@ SHOW = Case("show", ("show color",), (ANSWERED,), ("color: blue", "ARTIFACT diff
 QUIZ = Case("quiz", ("quiz 2 color",), (ANSWERED,), ("color: blue: blue",), answers=True)
 STREAM = Case("stream", ("stream 0.4 done",), (ANSWERED,), ("done",), {"placeholder_after_s": 0.0})
 CANCEL = Case("cancel", ("task inf done",), (CANCELED,), ("NOTICE task_canceled",), cancels=True)
+PATIENT: Final = {"is_attempt_limit_set": False, "is_poll_limit_set": False}
+OFFLINE = Case("offline", ("offline 7 up",), (ANSWERED,), ("up",), PATIENT)
+CUT = Case("cut", ("cut 7 done",), (ANSWERED,), ("done",), PATIENT)
+QUEUED = Case("queued", ("queued 32 done",), (ANSWERED,), ("done",))
+HUGE = Case("huge", ("huge",), (("dead", "result_too_large"),), ("NOTICE result_too_large",))
 CROWD = Case(
     "crowd", ("task inf done", "reply never"), (ANSWERED, FULL),
     ("NOTICE queue_room_capacity_rejected", "done"),
@@ -88,6 +93,12 @@ KILLS: Final = (
     Kill(crashpoints.PREPARED, REPLY, (UNCERTAIN,)),
     Kill(crashpoints.CALLED, TASK, (UNCERTAIN,)),
     Kill(crashpoints.NOT_SENT, DOWN),
+    Kill(crashpoints.WAITING, OFFLINE),
+    Kill(crashpoints.WAITING, CUT),
+    Kill(crashpoints.WAITING, QUEUED),
+    Kill(crashpoints.WAIT_ENDED, CUT),
+    Kill(crashpoints.ABANDONED, HUGE),
+    Kill(crashpoints.ABANDON_CALLED, HUGE),
     Kill(crashpoints.TASK, TASK),
     Kill(crashpoints.POLLED, TASK, nth=2),
     Kill(crashpoints.RESULT, TASK),
@@ -170,6 +181,8 @@ def problems(
     errors = check_invariants(world, rows, controls)
     if (got := tuple((row["state"], row["reason"]) for row in rows)) != ends:
         errors.append(f"ended as {got}, not {ends}")
+    if case is HUGE and not world.agent.cancels:
+        errors.append("the abandoned task was not cancelled")
     said = [one for one in world.rooms.said() if not one.startswith(BESIDE[:2])]
     wanted = list(case.said)
     if ends != case.ends:

@@ -11,7 +11,12 @@ from corral.bridge.ports import TaskState
 from tests.harness.bridge.world import Event, World
 
 BESIDE = ("QUESTION ", "PROGRESS ", "ARTIFACT ")
-OUTCOMES = {"fail": Reason.TASK_FAILED, "lost": Reason.CALL_UNCERTAIN}  # otherwise answered
+# Any other is answered.
+OUTCOMES = {
+    "fail": Reason.TASK_FAILED,
+    "lost": Reason.CALL_UNCERTAIN,
+    "huge": Reason.RESULT_TOO_LARGE,
+}
 # The user cancels at once, midway or too late.
 CANCELLED = frozenset({Reason.ANSWERED, Reason.TASK_CANCELED, Reason.CANCELED})
 # Always possible: the worker was killed during a call, or the room's queue was full.

@@ -98,7 +98,7 @@ async def ledger(target: Target) -> tuple[list[Any], list[Any]]:
 
 
 async def over(target: Target, count: int) -> tuple[list[Any], list[Any]]:
-    """Wait until `count` jobs have finished and their results are posted."""
+    """Wait until `count` jobs have finished with their posts and cancellations."""
 
     async def ended() -> bool:
         try:
@@ -106,7 +106,8 @@ async def over(target: Target, count: int) -> tuple[list[Any], list[Any]]:
         except LedgerError:
             return False
         return len(rows) >= count and all(
-            row["terminal_at"] is not None and row["notice_pending"] is None for row in rows
+            row["terminal_at"] is not None and not (row["notice_pending"] or row["cancel_due_at"])
+            for row in rows
         )
 
     await until_async(ended, PATIENCE_S, "every job to end")

@@ -29,6 +29,7 @@ from corral.local.servers.wait import at, until_true
 from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import postgres
 from tests.harness.armed import read_hits
+from tests.harness.bridge.cases import PATIENT
 from tests.harness.bridge.checker import ANSWER, UNDELIVERED, check_turns, finished, violations
 from tests.harness.bridge.process import BridgeProcess, ledger, over
 from tests.harness.bridge.world import World
@@ -37,7 +38,7 @@ OPEN_MAX = 120  # paced below the capacity
 LOOK_EVERY_S = 0.02
 TELL_EVERY_S = 30.0
 START_S = 120.0
-CANCELLED = ("task 1.5 {n}", "slow 0.5 {n}")  # at a random time
+CANCELLED = ("task 1.5 {n}", "slow 0.5 {n}", "cut 6 {n}")  # at a random time
 INTERRUPTED = "quiz 3 {n}"  # cancelled at one of its questions, which is then answered too
 TWICE_SHARE = 0.25  # of the questions get two answers in one transaction
 EDITED = "reply {n} draft"  # edited while it waits, or too late
@@ -48,6 +49,7 @@ TEXTS = (
     "reply {n}", "reply {n}", "task 0.05 {n}", "task 0.4 {n}", "task 0.8 {n}", "artifacts 1 {n}",
     "down 1 {n}", "fail", "progress 0.6 {n}", "ask {n}", "slow 0.3 {n}", "quiz 2 {n}",
     "stream 0.6 {n}", "show {n}", INTERRUPTED, *CANCELLED,
+    "offline 6 {n}", "cut 7 {n}", "queued 32 {n}", "huge",
 )  # fmt: skip
 FAULTS = ("one", "two", "both", "postgres", "pause")
 FAULT_WEIGHTS = (30, 30, 15, 15, 10)
@@ -119,6 +121,7 @@ class Run:
         self.result = Result(trial)
         policy: dict[str, Any] = {"lease_s": LEASE_S, "placeholder_after_s": 0.2, "pin": True}
         policy["partial_output_interval_s"] = 0.1
+        policy |= PATIENT
         if self.rng.random() < SMALL_ROOM_SHARE:
             policy["limits"] = Limits(room_queue_capacity=SMALL_ROOM)
         self.workers = [

@@ -12,7 +12,7 @@ import itertools
 import pickle
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -47,6 +47,7 @@ from corral.bridge.ports import (
     Uploaded,
 )
 from corral.bridge.worker.homeserver import Homeserver
+from corral.core.wire.waits import Wait
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.harness.armed_process import PATIENCE_S
@@ -71,13 +72,19 @@ class OneTask:
     direct: bool = False  # an answer gets a direct reply, and the status never changes
     shows: tuple[Artifact, ...] = ()  # with each question
     streams: bool = False
+    wait: Wait | None = None  # why it has not started
+    failures: list[Unreachable] = field(default_factory=list)  # of its next polls, or all
 
     def polled(self) -> TaskView:
         view = self.view()
         self.polls_left -= 1
+        if self.polls_left == 0:
+            self.wait = None
         return view
 
     def view(self) -> TaskView:
+        if self.wait and self.state is TaskState.WORKING:
+            return TaskView(self.task_id, self.context_id, TaskState.SUBMITTED, wait=self.wait)
         lags = self.direct or time.monotonic() - self.began < self.lag_s
         if self.answers and lags and self.state is not TaskState.CANCELED:
             return self._question(self.answers)
@@ -114,7 +121,9 @@ class Agent:
     `down N TEXT` (the first N calls are not sent), `unauthorized N TEXT`, `stream SECONDS TEXT`
     (partial output), `slow SECONDS TEXT` (asks, and is slow to change its status), `quiz N TEXT`
     (asks N times), `direct TEXT` (asks, then replies without the task), `show TEXT` (asks with a
-    file).
+    file), `offline N TEXT` (like `down`, as an outage), `cut N TEXT` (an outage for N polls),
+    `queued N TEXT` (waits for N polls, or with 0 until its `wait` is cleared), `huge` (a task
+    that never ends, and is too large to poll).
 
     The first poll of a timed task always sees it working. If more must happen before it finishes, a
     duration would be a race: use `task inf TEXT`, which runs until `finish`.
@@ -155,10 +164,11 @@ class Agent:
             return self._continue(submission)
         word, _, rest = submission.text.partition(" ")
         tries = self.tries[submission.message_id] = self.tries.get(submission.message_id, 0) + 1
-        if word in {"down", "unauthorized"}:
+        if word in {"down", "offline", "unauthorized"}:
             count, _, rest = rest.partition(" ")
             if tries <= int(count):
-                return NotSent("refused") if word == "down" else AuthFailed("http_401")
+                unsent = NotSent("refused" if word == "down" else "a2a_connect")
+                return AuthFailed("http_401") if word == "unauthorized" else unsent
             word, rest = "reply", rest or "up"
         self.sends.append(submission)
         if word == "refuse":
@@ -186,6 +196,18 @@ class Agent:
             case "ask" | "direct" | "show":
                 task.shows = (Artifact("status/1", "diff", data=b"+"),) if word == "show" else ()
                 task.state, task.direct = TaskState.INPUT_REQUIRED, word == "direct"
+            case "cut":
+                task.failures = [Unreachable("a2a_connect")] * int(number)
+                task.polls_left = 1
+                task.text = text
+            case "queued":
+                self.card_answer = replace(self.card_answer, wait_timeout_s=86_400)
+                task.wait = Wait.BUSY
+                task.polls_left = int(number)
+                task.text = text
+            case "huge":
+                task.failures = [Unreachable("a2a_answer_too_large")]
+                task.takes_s = float("inf")
             case "slow":
                 task.state, task.lag_s, task.text = TaskState.INPUT_REQUIRED, float(number), text
             case "quiz":
@@ -225,6 +247,8 @@ class Agent:
             if self.get_answers:
                 return self.get_answers.pop(0)
             task = self.tasks.get(task_id)
+            if task and task.failures:
+                return task.failures[0] if task.takes_s else task.failures.pop()
             return TaskGone() if task is None else Task(task.polled())
 
     async def cancel(self, agent: str, task_id: str):

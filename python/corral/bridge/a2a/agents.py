@@ -30,10 +30,18 @@ COST_POLL_S: Final = 0.1
 class HttpAgents:
     """Implements `corral.bridge.ports.Agents` over HTTP. Belongs to one event loop.
 
+    `card` keeps each agent's largest prompt in `prompt_limits`, if its card has one.
     Raises `ConfigError` if a target's URL is invalid.
     """
 
-    def __init__(self, targets: Mapping[str, Target], *, clock: Clock | None = None) -> None:
+    def __init__(
+        self,
+        targets: Mapping[str, Target],
+        *,
+        clock: Clock | None = None,
+        prompt_limits: dict[str, int] | None = None,
+    ) -> None:
+        self._prompt_limits = {} if prompt_limits is None else prompt_limits
         self._rpc = RpcClient(targets, clock or SystemClock())
 
     async def close(self) -> None:
@@ -46,6 +54,10 @@ class HttpAgents:
         """
         endpoint = await self._rpc.endpoint(agent)
         if isinstance(endpoint, Endpoint):
+            if endpoint.card.prompt_max_bytes:
+                self._prompt_limits[agent] = endpoint.card.prompt_max_bytes
+            else:
+                self._prompt_limits.pop(agent, None)
             enabled = self._rpc.target(agent).idempotent
             subscribe = self._rpc.target(agent).subscribe
             if subscribe is None:
@@ -61,6 +73,8 @@ class HttpAgents:
                 schedule_context=endpoint.card.schedule_context,
                 chat=endpoint.card.chat,
                 turn_timeout_s=endpoint.card.turn_timeout_s,
+                approval_timeout_s=endpoint.card.approval_timeout_s,
+                wait_timeout_s=endpoint.card.wait_timeout_s,
             )
         refused = endpoint.kind is Kind.REFUSED
         return Refused(endpoint.code) if refused else _classify_read_fault(endpoint)

@@ -16,10 +16,11 @@ from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError, iter_objects
 from corral.bridge.matrix.fields import as_dict, as_list
 from corral.core.text import storable
-from corral.core.wire import a2a
+from corral.core.wire import a2a, waits
 from corral.core.wire.schedule_requests import CONTEXT_KEY
 
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
+SIZE_MAX_BYTES: Final = 64 * 1024 * 1024  # a card cannot raise a limit further
 BINDING: Final = "JSONRPC"
 
 HEADER_NAME: Final = r"^[A-Za-z0-9_-]{1,100}$"
@@ -67,6 +68,9 @@ class AgentCard:
     chat: bool = False  # it reads a description of each message's chat
     shared_files: bool = False  # one of its conversations can read the others
     approval_timeout_s: float | None = None
+    wait_timeout_s: float | None = None  # set if it reports waits, and its runner times turns
+    prompt_max_bytes: int | None = None
+    response_max_bytes: int | None = None
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -104,6 +108,9 @@ def parse(body: bytes) -> AgentCard:
         approval_timeout_s=_read_seconds(
             extensions, a2a.TURN_TIMEOUT_URI, a2a.APPROVAL_TIMEOUT_PARAMETER
         ),
+        wait_timeout_s=_read_seconds(extensions, waits.WAITING_URI, waits.WAIT_TIMEOUT_PARAMETER),
+        prompt_max_bytes=_read_bytes(extensions, a2a.PROMPT_MAX_PARAMETER),
+        response_max_bytes=_read_bytes(extensions, a2a.RESPONSE_MAX_PARAMETER),
         security=_parse_security(card),
         late_output=any(extension["uri"] == a2a.LATE_OUTPUT_URI for extension in extensions),
         schedule_context=any(extension["uri"] == CONTEXT_KEY for extension in extensions),
@@ -172,6 +179,14 @@ def _parse_security(card: dict[str, Any]) -> Security:
             wanted = [storable(text) for text in as_list(scopes.get(name)) if isinstance(text, str)]
             security = replace(security, token_url=url, scopes=tuple(wanted))
     return security
+
+
+def _read_bytes(extensions: list[dict[str, Any]], parameter: str) -> int | None:
+    for extension in extensions:
+        value = as_dict(extension, "params").get(parameter)
+        if extension["uri"] == a2a.SIZES_URI and type(value) in {int, float} and value:
+            return int(min(value, SIZE_MAX_BYTES)) if value >= 1 else None
+    return None
 
 
 def _read_seconds(extensions: list[dict[str, Any]], uri: str, parameter: str) -> float | None:

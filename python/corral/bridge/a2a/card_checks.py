@@ -95,6 +95,8 @@ def check_card(target: Target, card: AgentCard) -> Iterator[findings.Finding]:
         ("turn", "task_timeout_s", card.turn_timeout_s),
         ("question", "input_wait_timeout_s", card.approval_timeout_s),
     ):
+        if card.wait_timeout_s and setting in target.unset:
+            continue
         ours_s = getattr(target, setting)
         if ours_s is not None and allowed_s is not None and ours_s < allowed_s:
             text = f"the agent allows {allowed_s:.0f} s per {unit}, "

@@ -31,6 +31,7 @@ CARD_MAX_BYTES: Final = 1024 * 1024
 
 Result = TypeVar("Result")
 _UNDERSTOOD: Final = frozenset({Kind.GONE, Kind.NOT_CANCELABLE})  # errors that confirm the version
+_NO_CONNECTION: Final = NoResponse(errors.CONNECT_TIMEOUT_CODE, left=False)
 _JSON: Final = {"Content-Type": "application/json", "Accept": "application/json"}
 _log = logs.get(__name__)
 
@@ -54,6 +55,10 @@ class Peer:
     address: Address
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     endpoint: Endpoint | None = None
+    fault: Fault | None = None  # of the latest card request
+    fetches: int = 0
+    # After a connect timeout, only one request at a time waits for another: the next at this time.
+    next_connect_s: float | None = None
 
 
 class RpcClient:
@@ -87,11 +92,17 @@ class RpcClient:
         peer = self._peers.get(agent)
         if peer is None:
             return Fault(Kind.REFUSED, "a2a_agent_unknown")
+        fetches = peer.fetches
         async with peer.lock:
             cached = peer.endpoint
             if cached and self._clock.mono_s() - cached.fetched_s < CARD_FRESH_S:
                 return cached
-            fetched = await self._fetch_endpoint(peer)
+            if peer.fault and peer.fetches != fetches:  # it failed while we waited for the lock
+                fetched: Endpoint | Fault = peer.fault
+            else:
+                fetched = await self._fetch_endpoint(peer)
+                peer.fault = fetched if isinstance(fetched, Fault) else None
+                peer.fetches += 1
             if isinstance(fetched, Fault):
                 # Fall back to the stale card: its endpoint may still work.
                 return cached if cached and fetched.kind is Kind.NEVER_LEFT else fetched
@@ -123,8 +134,8 @@ class RpcClient:
         if paths != (address.path,):  # the URL may be the RPC endpoint, with the card at the origin
             paths = tuple(dict.fromkeys((*paths, *cards.WELL_KNOWN_PATHS)))
         for path in paths:
-            response = await self._transport.call(
-                "GET", address.with_path(path), headers=headers, limits=limits
+            response = await self._request(
+                target, "GET", address.with_path(path), headers=headers, limits=limits
             )
             if isinstance(response, NoResponse):
                 return Fault(Kind.NEVER_LEFT, response.code)
@@ -206,16 +217,23 @@ class RpcClient:
         request_id = new_uuid()
         body = _build_body(request, request_id, endpoint.tenant)
         timeout_s = max(target.request_timeout_s, request.timeout_s)
-        limits = CallLimits(
-            target.connect_timeout_s, timeout_s, target.answer_max_bytes, request.long_poll
-        )
+        max_bytes = target.answer_max_bytes
+        if "answer_max_bytes" in target.unset:
+            max_bytes = max(max_bytes, endpoint.card.response_max_bytes or 0)
+        limits = CallLimits(target.connect_timeout_s, timeout_s, max_bytes, request.long_poll)
         renewed = False
         while True:  # a 401 comes before execution, so a new token may repeat the request
             headers = await self._build_headers(target, endpoint, request)
             if isinstance(headers, Fault):
                 return headers
-            response = await self._transport.call(
-                "POST", endpoint.address, headers=headers, limits=limits, body=body, fresh=effect
+            response = await self._request(
+                target,
+                "POST",
+                endpoint.address,
+                headers=headers,
+                limits=limits,
+                body=body,
+                fresh=effect,
             )
             if isinstance(response, NoResponse):
                 return Fault(Kind.AMBIGUOUS if response.left else Kind.NEVER_LEFT, response.code)
@@ -224,6 +242,22 @@ class RpcClient:
                     return await asyncio.to_thread(_parse_response, response, request_id, read)
                 return _parse_response(response, request_id, read)
             renewed = True
+
+    async def _request(
+        self, target: Target, method: str, address: Address, **options: Any
+    ) -> Response | NoResponse:
+        """Make one request. A host that drops connections must not occupy every worker."""
+        peer = self._peers[target.agent]
+        if peer.next_connect_s is not None:
+            if self._clock.mono_s() < peer.next_connect_s:
+                return _NO_CONNECTION
+            peer.next_connect_s = self._clock.mono_s() + target.connect_timeout_s
+        response = await self._transport.call(method, address, **options)
+        if response != _NO_CONNECTION:
+            peer.next_connect_s = None
+        elif peer.next_connect_s is None:
+            peer.next_connect_s = self._clock.mono_s()
+        return response
 
     async def _build_headers(
         self, target: Target, endpoint: Endpoint, request: Request

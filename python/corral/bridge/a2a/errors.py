@@ -59,6 +59,13 @@ FULL: Final = (-32050, "tasks_full")
 FULL_CODE: Final = f"a2a_rpc_{FULL[1]}"
 TOO_LARGE_CODE: Final = "a2a_answer_too_large"
 INVALID_PARAMS_CODE: Final = "a2a_rpc_invalid_params"
+TIMEOUT_CODE: Final = "a2a_timeout"
+CONNECT_TIMEOUT_CODE: Final = "a2a_connect_timeout"
+# No connection, or a proxy that has none. Any other failure is a fault, and uses up attempts.
+OFFLINE_CODES: Final = frozenset(
+    {"a2a_connect", CONNECT_TIMEOUT_CODE, "a2a_dns", "a2a_disconnected", TIMEOUT_CODE}
+    | {f"a2a_http_{status}" for status in (502, 503, 504, 521, 522, 523, 524, 530)}
+)
 
 
 def classify_rpc_error(code: int, reason: str = "") -> Fault:

@@ -52,6 +52,7 @@ class Target:
     api_key_header: str | None = None  # None: use the card's
     oauth: OAuthClient | None = None
     input_wait_timeout_s: float | None = None  # like `task_timeout_s`
+    unset: frozenset[str] = frozenset()  # the limits above that a gateway's card may replace
 
 
 def read_token(path: Path) -> bytes:

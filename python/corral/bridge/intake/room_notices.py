@@ -17,6 +17,7 @@ from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.conversations import SQL
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.client import MatrixRooms
@@ -64,6 +65,7 @@ class RoomNotices:
     _retry_at_s: dict[str, float] = field(default_factory=dict)
     _purge_at_s: float = 0.0
     order_per_conversation: bool = False
+    waits: Waits = field(default_factory=Waits)
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
@@ -78,6 +80,7 @@ class RoomNotices:
         await self.ledger.execute(
             SQL["mark_behind_question"], self.order_per_conversation, BEHIND_QUESTION
         )
+        await self.waits.announce(self.ledger)
         for row in await self.ledger.fetch(SQL["due_notices"], list(self._retry_at_s), BATCH):
             await self._deliver(row)
         if now_s >= self._purge_at_s:
@@ -128,6 +131,8 @@ class RoomNotices:
         content = await run_renderer(
             text, lambda: messages.room_notice(text, place, our_id=row["notice_id"])
         )
+        if row["kind"] == NoticeKind.DELAYED:
+            content = {**content, messages.PARTIAL: True}
         if row["notify"]:
             is_alert = row["kind"] == NoticeKind.ALERT
             content = messages.add_notification(content, row["sender"], plain=is_alert)
@@ -161,6 +166,10 @@ class RoomNotices:
     async def _compose_text(self, row: Any) -> str | Problem | None:
         if row["body"] is not None:
             return str(row["body"])
+        if row["kind"] == NoticeKind.DELAYED:
+            text = await self.waits.compose_notice(self.ledger, row["notice_id"])
+            # Replies go first when an account is short of events.
+            return Limited(0) if text and not self.client.has_spare_rate(row["ghost"]) else text
         call = Invocation(
             room_id=row["room_id"],
             sender=row["sender"],
@@ -169,5 +178,6 @@ class RoomNotices:
             policy=self.policy,
             ledger=self.ledger,
             directory=self.directory,
+            waits=self.waits,
         )
         return await commands.compose_reply(row["kind"], call)

@@ -24,6 +24,7 @@ _HINT_REASONS: Final = (
 _HINT_KINDS: Final = (
     NoticeKind.ASIDE,
     NoticeKind.BEHIND_QUESTION,
+    NoticeKind.DELAYED,
     NoticeKind.REACTION_UNENCRYPTED,
     NoticeKind.WAITING,
 )

@@ -24,6 +24,7 @@ _NOT_COMMANDS: Final = (
     NoticeKind.ASIDE,
     NoticeKind.AUTH_FAILED,
     NoticeKind.BEHIND_QUESTION,
+    NoticeKind.DELAYED,
     NoticeKind.EDIT_TOO_LATE,
     NoticeKind.COMMAND_EDITED,
 )

@@ -90,6 +90,11 @@ class Job:
     repeats_work: bool = False  # it retries a job that may have reached the agent
     step: str | None = None  # Markdown on what the agent is doing
     progress_event_id: str | None = None  # of a direct chat's message; empty: possibly sent
+    error_code: str | None = None
+    wait_cause: str | None = None  # see `corral.bridge.wait_causes`
+    wait_limit_s: float | None = None  # None: a number of attempts limits the wait
+    cancel_due_at: datetime | None = None  # set while its abandoned task is still to be cancelled
+    cancel_sent: bool = False  # that cancellation was possibly sent
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
@@ -171,3 +176,4 @@ class Clocks:
     since_task_s: float | None
     since_reply_s: float | None
     cancel_pending: bool = False  # read with the deadlines, because it also stops a call
+    waited_s: float = 0.0  # in the current wait

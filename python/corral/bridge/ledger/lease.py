@@ -41,6 +41,11 @@ def failure_details(cause: str | None, *, retryable: bool) -> Change:
     return "explain_failure", cause, retryable
 
 
+def owed_cancellation() -> Change:
+    """The transition that keeps a task's cancellation, for a commit together with the result."""
+    return "cancellation", True, False, None
+
+
 class LeasedJob:
     """A job under our lease. Each transition updates `job`, or raises as `commit` does."""
 
@@ -95,6 +100,9 @@ class LeasedJob:
     async def release_unsent(self, code: str, *, delay: timedelta, count_attempt: bool) -> None:
         await self.change("never_left", delay, int(count_attempt), error_code(code))
 
+    async def record_unsent(self) -> None:
+        await self.change("unsent")
+
     async def record_task(self, view: TaskView) -> None:
         await self.change("task_known", view.task_id, view.context_id or None)
 
@@ -111,6 +119,21 @@ class LeasedJob:
 
     async def record_unstarted_task(self) -> None:
         await self.change("not_started")
+
+    async def record_wait(self, cause: str, limit_s: float | None, code: str | None) -> None:
+        await self.change("wait", str(cause), limit_s, code)
+
+    async def end_wait(self, left_s: float | None) -> None:
+        """With `left_s`, the task has that much time from now."""
+        await self.change("wait_ended", None if left_s is None else timedelta(seconds=left_s))
+
+    async def discount_sleep(self, slept_s: float) -> None:
+        await self.change("slept", timedelta(seconds=slept_s))
+
+    async def record_cancellation(
+        self, *, is_owed: bool, is_sent: bool, actions: str | None = None
+    ) -> None:
+        await self.change("cancellation", is_owed, is_sent, actions)
 
     async def hold(self, *, notice: str, timeout: timedelta) -> None:
         notice_id = ids.room_notice(NoticeKind.HELD, self.job.event_id, self.job.ghost)

@@ -62,7 +62,7 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.TASK_LOST: "The agent no longer has a record of this request. The outcome is unknown.",
     Reason.TASK_INTERRUPTED: "The agent was interrupted. The outcome is unknown.",
     Reason.CALL_ABANDONED: (
-        "Canceled. The agent had already started and may still finish. Its answer is not shown."
+        "Canceled. The agent may have started, and may still finish. Its answer is not shown."
     ),
     Reason.NOTHING_TO_RETRY: (
         "You have nothing to retry here. !retry repeats a request once, if it failed or its "

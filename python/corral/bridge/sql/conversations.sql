@@ -106,7 +106,7 @@ WITH timed AS (
        AND coalesce(o.retryable, o.reason = ANY ($3::text[])) AND o.retried_by IS NULL
        AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
     RETURNING coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
-              o.repeats_work OR o.attempts > 0 OR o.task_id IS NOT NULL AS was_sent
+              o.repeats_work OR o.attempts > o.never_left OR o.task_id IS NOT NULL AS was_sent
 ), unscheduled AS (
     UPDATE bridge_schedules
        SET state = 'ended', reason = 'finished', prompt = NULL, next_at = NULL, wake_at = NULL,
@@ -192,7 +192,8 @@ UPDATE bridge_predecessors SET context_key = $3 WHERE context_key = $1 AND ghost
 -- Requests that have been queued for longer than $1. At most $2 signs are unsent at any time.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, reply_to)
 SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_delegations
- WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL
+ WHERE terminal_at IS NULL AND lease_owner IS NULL
+   AND (state = 'pending' OR wait_cause IS NOT NULL AND state <> 'awaiting_input')
    AND origin = 'message' AND created_at < statement_timestamp() - $1::interval
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'waiting-' || job_id)
  ORDER BY seq
@@ -212,7 +213,7 @@ SELECT notice_id, 'behind_question', job.room_id, job.ghost, job.sender, job.eve
     ON job.terminal_at IS NULL AND job.room_id = coalesce(older.moved_to, older.room_id)
    AND older.seq < job.seq AND bridge_queues_behind(job, older),
        LATERAL (SELECT 'behind-' || md5(older.job_id || job.sender) AS notice_id) AS pair
- WHERE older.terminal_at IS NULL AND older.state = 'awaiting_input'
+ WHERE older.terminal_at IS NULL AND older.state = 'awaiting_input' AND older.wait_cause IS NULL
    AND job.state = 'pending' AND job.origin = 'message'
    AND (NOT $1::boolean OR (job.ghost, bridge_context_thread(job.context_key))
                            = (older.ghost, bridge_context_thread(older.context_key)))
@@ -232,8 +233,9 @@ SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_
            SELECT FROM bridge_room_notices WHERE done_at IS NULL AND kind = 'alert' AND seq < n.seq))
    AND (event_id IS NULL OR NOT EXISTS (
            SELECT FROM bridge_delegations AS d
-            WHERE d.event_id = n.reply_to AND d.ghost = n.ghost AND d.state = 'pending'))
- ORDER BY kind = 'waiting', seq LIMIT $2;
+            WHERE d.event_id = n.reply_to AND d.ghost = n.ghost
+              AND (d.state = 'pending' OR d.wait_cause IS NOT NULL)))
+ ORDER BY kind = 'waiting', kind = 'delayed', seq LIMIT $2;
 
 -- name: unaddress_notice
 UPDATE bridge_room_notices SET ghost = '', room_id = '' WHERE notice_id = $1;
@@ -252,20 +254,13 @@ SELECT event_id, ghost, sender, room_id, true FROM done
  WHERE event_id IS NOT NULL AND kind <> 'waiting'
 ON CONFLICT DO NOTHING;
 
--- name: room_status
-SELECT ghost, state, step,
-       CASE WHEN origin = 'message' THEN sender ELSE origin || ' ' || origin_name END AS sender,
-       extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
-  FROM bridge_delegations
- WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = $1 ORDER BY seq;
-
 -- name: purge
 -- Once-per-room notices are kept, so that they are never posted again.
 WITH links AS (
     DELETE FROM bridge_links WHERE used_at < statement_timestamp() - $1::interval
 ), notices AS (
     DELETE FROM bridge_room_notices
-     WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert'))
+     WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert', 'delayed'))
        AND done_at < statement_timestamp() - $1::interval
 ), predecessors AS (
     DELETE FROM bridge_predecessors AS p

@@ -9,6 +9,7 @@ SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'o
 -- because it may be dead or stalled.
 SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL)
     OR EXISTS (SELECT FROM bridge_delegations WHERE notice_pending IS NOT NULL)
+    OR EXISTS (SELECT FROM bridge_delegations WHERE cancel_due_at <= statement_timestamp())
     OR EXISTS (SELECT FROM bridge_room_notices WHERE done_at IS NULL)
     OR EXISTS (SELECT FROM bridge_encrypted_events WHERE outcome IS NULL)
     OR EXISTS (SELECT FROM bridge_schedules WHERE open_job_id IS NOT NULL)

@@ -62,11 +62,14 @@ WITH free AS MATERIALIZED (
 SELECT * FROM job;
 
 -- name: prepare
--- Start an attempt: the message now counts as possibly sent. The first attempt sets the deadline.
+-- Start an attempt: the message now counts as possibly sent. The first attempt sets the deadline,
+-- and so does one after a wait.
 UPDATE bridge_delegations
    SET generation = generation + 1, state = 'a2a_prepared', attempts = attempts + 1,
-       prepared_at = coalesce(prepared_at, statement_timestamp()),
-       deadline_at = coalesce(deadline_at, statement_timestamp() + $4::interval),
+       prepared_at = coalesce(CASE WHEN wait_cause IS NULL THEN prepared_at END,
+                              statement_timestamp()),
+       deadline_at = coalesce(CASE WHEN wait_cause IS NULL THEN deadline_at END,
+                              statement_timestamp() + $4::interval),
        context_id = $5
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
    AND state IN ('pending', 'a2a_prepared') AND attempts = never_left
@@ -78,6 +81,13 @@ UPDATE bridge_delegations
    SET generation = generation + 1, never_left = attempts, failures = failures + $5,
        error_code = $6, lease_owner = NULL, lease_expires_at = NULL,
        due_at = statement_timestamp() + $4::interval
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+   AND state = 'a2a_prepared' AND attempts > never_left
+RETURNING *;
+
+-- name: unsent
+-- Likewise, but keep the lease, to record what the job waits for.
+UPDATE bridge_delegations SET generation = generation + 1, never_left = attempts
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
    AND state = 'a2a_prepared' AND attempts > never_left
 RETURNING *;
@@ -130,6 +140,40 @@ UPDATE bridge_delegations
    SET generation = generation + 1, polls = polls + 1, failures = 0, faults = 0, poll_failures = 0,
        error_code = 'task_not_started'
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
+RETURNING *;
+
+-- name: wait
+-- Begin a wait, or change its cause ($4). $5 its limit in seconds, $6 error code.
+UPDATE bridge_delegations
+   SET generation = generation + 1, wait_cause = $4, wait_limit_s = $5, error_code = $6,
+       waiting_since = coalesce(waiting_since, statement_timestamp())
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state <> 'reply_pending'
+RETURNING *;
+
+-- name: wait_ended
+-- $4: the time that the task has from now, or NULL to keep its deadline.
+UPDATE bridge_delegations
+   SET generation = generation + 1, wait_cause = NULL, waiting_since = NULL, wait_limit_s = NULL,
+       error_code = NULL, deadline_at = coalesce(statement_timestamp() + $4::interval, deadline_at),
+       task_known_at = task_known_at + (statement_timestamp() - waiting_since)
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND wait_cause IS NOT NULL
+RETURNING *;
+
+-- name: slept
+-- The host was suspended for $4, which is no run time.
+UPDATE bridge_delegations
+   SET generation = generation + 1, deadline_at = deadline_at + $4::interval,
+       task_known_at = task_known_at + $4::interval, running_since = running_since + $4::interval
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
+RETURNING *;
+
+-- name: cancellation
+-- $4 whether the abandoned task is still to be cancelled, $5 whether that was possibly sent, $6 what
+-- the task had done.
+UPDATE bridge_delegations
+   SET generation = generation + 1, cancel_sent = $5, result = coalesce($6, result),
+       cancel_due_at = CASE WHEN $4::boolean THEN statement_timestamp() END
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 
 -- name: hold
@@ -474,6 +518,7 @@ SELECT extract(epoch FROM deadline_at - statement_timestamp())::float8 AS task_s
        extract(epoch FROM statement_timestamp() - prepared_at)::float8 AS since_prepared_s,
        extract(epoch FROM statement_timestamp() - task_known_at)::float8 AS since_task_s,
        extract(epoch FROM statement_timestamp() - reply_pending_at)::float8 AS since_reply_s,
+       coalesce(extract(epoch FROM statement_timestamp() - waiting_since), 0)::float8 AS waited_s,
        EXISTS (SELECT FROM bridge_delegation_controls
                 WHERE job_id = $1 AND kind = 'cancel' AND state = 'pending') AS cancel_pending
   FROM bridge_delegations WHERE job_id = $1;

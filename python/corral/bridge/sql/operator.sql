@@ -41,6 +41,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
               ORDER BY seq) AS merged,
        d.origin, d.origin_name, d.canceled_by, d.faults, d.cause, d.held, t.txn_id, t.epoch,
+       d.wait_cause, d.cancel_due_at IS NOT NULL AS owes_cancellation,
        d.lease_expires_at > statement_timestamp() AS lease_valid,
        extract(epoch FROM d.due_at - statement_timestamp())::float8 AS due_in_s,
        extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s,

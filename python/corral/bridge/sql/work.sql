@@ -200,7 +200,7 @@ WITH retried AS (
 DELETE FROM bridge_delegations
  WHERE job_id IN (
      SELECT job_id FROM bridge_delegations
-      WHERE state IN ('delivered', 'denied') AND notice_pending IS NULL
+      WHERE state IN ('delivered', 'denied') AND notice_pending IS NULL AND cancel_due_at IS NULL
         AND terminal_at < statement_timestamp() - $1::interval
         AND coalesce(merged_into, retry_of, job_id) NOT IN (SELECT coalesce(retry_of, job_id) FROM retried)
       LIMIT $2)

@@ -77,6 +77,7 @@ class WebhookServer:
         rooms: HookRooms,
         metrics: Metrics,
     ) -> None:
+        self.prompt_limits = settings.room_rules().prompt_max_bytes
         self._settings, self._hooks, self._ledger, self._rooms = settings, hooks, ledger, rooms
         self._limits = settings.limits
         self._bodies = BodyReader(BODY_MAX_BYTES, HTTP_LIMITS)
@@ -154,7 +155,7 @@ class WebhookServer:
             if problem := signatures.verify(settings.auth, hook.key, headers, body, time.time()):
                 return Receipt(Result(problem))
             crashpoint(crashpoints.VERIFIED)
-            limit = self._settings.agents[settings.agent].prompt_max_bytes
+            limit = self.prompt_limits.get(settings.agent)
             receipt = Receipt(Result.UNAVAILABLE)
             try:
                 delivery = hook.parse(headers, body, limit)

@@ -6,11 +6,13 @@ import dataclasses
 from typing import Final
 
 from corral.bridge import ports
+from corral.bridge.worker import waits
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.placeholder import send_placeholder
 from corral.bridge.worker.send_event import Undeliverable
 
 BLOCKING_AFTER_S: Final = 5.0  # a quicker call is never interrupted: it brings the task's id
+CONNECTED_AFTER_S: Final = 15.0  # a call that has outlasted the connect timeout is being served
 CANCEL_CHECK_S: Final = 1.0  # behind a pooler, no notification wakes the job
 CANCELED_CODE: Final = "canceled_while_blocking"
 
@@ -19,7 +21,7 @@ async def call_agent(run: JobRun, submission: ports.Submission) -> ports.SendRes
     """Send a message, and wait for the response until the task timeout or a cancellation."""
     policy = run.agent_policy
     if policy is None or await _is_idempotent(run):  # a resend recovers its task sooner
-        return await run.agents.send(submission)
+        return await waits.watch_request(run, run.agents.send(submission))
     submission = dataclasses.replace(submission, timeout_s=policy.task_timeout_s)
     call = asyncio.create_task(run.agents.send(submission))
     try:
@@ -30,7 +32,10 @@ async def call_agent(run: JobRun, submission: ports.Submission) -> ports.SendRes
             run.lease.wake.clear()
             if (await run.lease.read_clocks()).cancel_pending and not call.done():
                 return ports.PossiblySent(CANCELED_CODE)
-            if waited_s >= run.policy.placeholder_after_s and not call.done():
+            if waited_s >= CONNECTED_AFTER_S and not call.done():
+                await waits.end_wait(run)
+            is_due = waited_s >= run.policy.placeholder_after_s and not run.job.wait_cause
+            if is_due and not call.done():
                 with contextlib.suppress(Undeliverable):
                     await send_placeholder(run, required=False)
             await run.sleep(CANCEL_CHECK_S)

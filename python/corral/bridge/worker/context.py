@@ -41,6 +41,13 @@ class AgentPolicy:
     reconcile: bool = False
     idempotent: bool = False
     input_wait_timeout_s: float | None = None  # None: that of `Policy`
+    # False: the timeout is only a default, which a gateway's card replaces.
+    is_task_timeout_set: bool = True
+    is_input_timeout_set: bool = True
+
+    def trusts_idempotency(self, card: ports.CardResult) -> bool:
+        """Whether both the operator and the card allow a possibly sent call to be repeated."""
+        return self.idempotent and isinstance(card, ports.Card) and bool(card.idempotent_for_s)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +68,11 @@ class Policy:
     partial_output_interval_s: float = 2.0
     order_per_conversation: bool = False  # False: per room
     agent_concurrency: int | None = None  # leases that one agent may hold
+    offline_wait_s: float = 43_200.0
+    # False: the limit is only a default, and `offline_wait_s` replaces it for an offline agent.
+    is_attempt_limit_set: bool = True
+    is_poll_limit_set: bool = True
+    is_recovery_limit_set: bool = True
 
 
 class AuthBackoff:
@@ -145,7 +157,9 @@ class JobRun:
         return self.policy.agents.get(self.job.ghost)
 
     def show_typing(self) -> contextlib.AbstractContextManager[None]:
-        """Show the ghost as typing for the duration of the block."""
+        """Show the ghost as typing for the duration of the block, unless the job waits."""
+        if self.job.wait_cause is not None:
+            return contextlib.nullcontext()
         return self.homeserver.activity.typing(self.job.ghost, self.job.room_id)
 
     async def commit_result(

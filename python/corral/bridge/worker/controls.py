@@ -1,7 +1,8 @@
 """Run a job's controls: cancellations, answers, questions, progress and pins.
 
-A `cancel` or `continuation` that is found prepared is ambiguous and is never sent again. Questions
-and progress are resent under their transaction ids. A failed pin never fails the job.
+A `cancel` or `continuation` that is found prepared is ambiguous and is not sent again, except
+for a cancellation to an idempotent agent. Questions and progress are resent under their
+transaction ids. A failed pin never fails the job.
 """
 
 from dataclasses import replace
@@ -15,7 +16,7 @@ from corral.bridge.ledger.lease import continuation_end
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.messages import is_question
 from corral.bridge.matrix.render_budget import run_renderer
-from corral.bridge.worker import blocking, preflight, send_event, submit
+from corral.bridge.worker import blocking, preflight, send_event, submit, waits
 from corral.bridge.worker.context import JobRun, Released, unpack_artifacts
 from corral.bridge.worker.placeholder import send_placeholder
 from corral.bridge.worker.send_event import Undeliverable
@@ -57,7 +58,7 @@ async def _find_premature_answers(run: JobRun, controls: list[Control]) -> list[
 async def _run_control(run: JobRun, control: Control) -> None:
     interrupted = control.state is ControlState.PREPARED
     match control.kind:
-        case ControlKind.CANCEL if interrupted:
+        case ControlKind.CANCEL if interrupted and not await _may_repeat_cancel(run):
             await end_control(run, control, ControlState.AMBIGUOUS, "recovered")
         case ControlKind.CONTINUATION if interrupted:
             await run.lease.end_continuation(control, ControlState.AMBIGUOUS, "recovered")
@@ -104,7 +105,7 @@ async def _cancel_task(run: JobRun, control: Control) -> None:
         return
     await prepare_control(run, control)
     audit.log_call(run.job, "cancel", control.control_id)
-    response = await run.agents.cancel(run.job.ghost, task_id)
+    response = await waits.watch_request(run, run.agents.cancel(run.job.ghost, task_id))
     crashpoint(crashpoints.CANCEL_CALLED)
     run.pauses.record_response(run.job.ghost, response)
     match response:
@@ -116,10 +117,25 @@ async def _cancel_task(run: JobRun, control: Control) -> None:
         case ports.NotCancelable() | ports.TaskGone():
             await end_control(run, control, ControlState.DENIED, response.code)
         case ports.PossiblySent():
+            if waits.find_outage(response) and await _may_repeat_cancel(run):
+                await waits.record_outage(run, response.code)
+                await waits.release_job(run)
             await end_control(run, control, ControlState.AMBIGUOUS, response.code)
         case ports.NotSent() | ports.AuthFailed():
             await _retry_unsent_call(run, control, response)
             await end_control(run, control, ControlState.DEAD, response.code)
+
+
+async def _may_repeat_cancel(run: JobRun) -> bool:
+    """Whether the agent is idempotent. If only its card is missing, the job waits for that."""
+    policy = run.agent_policy
+    if policy is None or not policy.idempotent:
+        return False
+    card = await run.agents.card(run.job.ghost)
+    if outage := waits.find_outage(card):
+        await waits.record_outage(run, outage)
+        await waits.release_job(run)
+    return policy.trusts_idempotency(card)
 
 
 async def _send_answer(run: JobRun, control: Control) -> None:
@@ -205,6 +221,8 @@ async def _retry_unsent_call(
     delay = run.pause_peer(run.job.ghost) if refused else run.retry_delay()
     if left_s is None or left_s <= 0:
         return
+    if waits.find_outage(response):
+        await waits.record_outage(run, response.code)
     await run.lease.retry_control(control, response.code, delay=delay, count_attempt=not refused)
     raise Released
 

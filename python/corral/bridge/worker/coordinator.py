@@ -24,6 +24,7 @@ from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
 from corral.bridge.webhooks.store import SQL as WEBHOOK_SQL
 from corral.bridge.worker import dispatch
+from corral.bridge.worker.cancellations import OwedCancellations
 from corral.bridge.worker.context import AuthBackoff, JobRun, Policy
 from corral.bridge.worker.denials import DenialNotices
 from corral.bridge.worker.homeserver import Homeserver
@@ -90,6 +91,7 @@ class Coordinator:
         self._denials = DenialNotices(
             ledger, sides.rooms, sides.contents, self._homeserver, policy, self.pauses
         )
+        self._cancellations = OwedCancellations(ledger, sides.agents, policy)
         self._claim_sql = SQL["claim"]
         if policy.order_per_conversation:
             older, same = "older.seq < head.seq", SQL["same_conversation"].rstrip("; \n")
@@ -115,7 +117,12 @@ class Coordinator:
             group.create_task(pace.watch(self._has_work, self._interval_s))
             group.create_task(self._claim_loop())
             group.create_task(self._lease_loop())
-            for check in self._take_over_dead_workers, self._correct_clock_jump, self._post_notices:
+            for check in (
+                self._take_over_dead_workers,
+                self._correct_clock_jump,
+                self._post_notices,
+                self._send_cancellations,
+            ):
                 group.create_task(periodic.repeat(check, self._interval_s, pace=pace))
             group.create_task(periodic.repeat(self._purge_expired, PURGE_EVERY_S))
             if self._counts is not None:
@@ -303,11 +310,15 @@ class Coordinator:
             _log.warning("the database's clock went back", jobs=len(moved))
             self._woken.set()
 
-    # ---- denial notices and retention
+    # ---- denial notices, owed cancellations and retention
 
     async def _post_notices(self) -> None:
         if not self._draining:
             await self._denials.post_due()
+
+    async def _send_cancellations(self) -> None:
+        if not self._draining:
+            await self._cancellations.send_due()
 
     async def _purge_expired(self) -> None:
         for name in ("purge_jobs", "purge_transactions"):

@@ -46,10 +46,13 @@ async def _run_until_terminal(run: JobRun) -> None:
 
 
 async def _submit_and_poll(run: JobRun) -> None:
+    was_waiting = run.job.wait_cause is not None
     with run.show_typing():
         if run.job.state is not State.AWAITING_TASK:
             await submit.submit_job(run)
         run.files = ()  # sent: a long task need not hold them in memory
+        if was_waiting and run.job.wait_cause is None:
+            return  # the next round shows typing
         if run.job.state is State.AWAITING_TASK:
             await poll.poll_task(run)
 

@@ -1,7 +1,7 @@
 """Watch agents for tasks that they start by themselves, and admit each as a job that only polls."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from corral.bridge import crashpoints, periodic, ports
@@ -33,11 +33,16 @@ class LateWatcher:
         self._ledger, self._agents, self._limits, self._refusal = ledger, agents, limits, refusal
         self._counts = counts
 
-    async def run(self, ghosts: Iterable[str], active: asyncio.Event) -> None:
-        """Run until cancelled, while `active` is set."""
+    async def run(
+        self, ghosts: Iterable[str], active: asyncio.Event, gateways: Collection[str] = ()
+    ) -> None:
+        """Run until cancelled, while `active` is set.
+
+        The cards of likely `gateways` are fetched at once: the intake needs their limits too.
+        """
         async with asyncio.TaskGroup() as group:
             for ghost in ghosts:
-                group.create_task(self._fetch_card(ghost, active))
+                group.create_task(self._fetch_card(ghost, active, at_once=ghost in gateways))
                 group.create_task(self._watch(ghost, active))
 
     async def _watch(self, ghost: str, active: asyncio.Event) -> None:
@@ -60,12 +65,12 @@ class LateWatcher:
 
         await periodic.repeat(admit_next, RETRY_MAX_S, active=active)
 
-    async def _fetch_card(self, ghost: str, active: asyncio.Event) -> None:
+    async def _fetch_card(self, ghost: str, active: asyncio.Event, *, at_once: bool) -> None:
         """Fetch it once the agent has had a job, which another process may have run."""
 
         async def fetch() -> bool:
             await active.wait()
-            if not await self._ledger.fetchval(SQL["has_met"], ghost):
+            if not at_once and not await self._ledger.fetchval(SQL["has_met"], ghost):
                 return False
             return isinstance(await self._agents.card(ghost), ports.Card | ports.Refused)
 

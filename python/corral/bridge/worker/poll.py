@@ -1,52 +1,114 @@
 """Follow a task with `GetTask` while it runs and while it waits for an answer from the room."""
 
 import contextlib
+import math
+import time
 from datetime import timedelta
 from typing import Final
 
 from corral.bridge import crashpoints, domain, ports
-from corral.bridge.a2a.errors import TOO_LARGE_CODE
+from corral.bridge.a2a.errors import TIMEOUT_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason, State
-from corral.bridge.worker import controls, preflight, questions, send_event, submit
+from corral.bridge.ledger.jobs import Clocks
+from corral.bridge.worker import controls, preflight, questions, send_event, submit, waits
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.progress import Progress
 from corral.bridge.worker.questions import Verdict
 from corral.bridge.worker.send_event import Undeliverable
 from corral.bridge.worker.subscription import Subscription
+from corral.bridge.worker.timeouts import BACKSTOP_S, read_timeouts
 from corral.core.crashpoints import crashpoint
 from corral.core.wire import a2a
+from corral.core.wire.waits import Wait
 
 POLL_MIN_S: Final = 0.005
 UNSUBSCRIBED_POLL_MAX_S: Final = 1.0
 INPUT_POLL_MIN_S: Final = 0.5
 UNPUBLISHED_AFTER_S: Final = 30.0
 HELD_MAX: Final = timedelta(days=7)  # replaces the timeout of a task that waits for an operator
+QUEUED_AFTER_S: Final = 1.0
+TRANSIT_AFTER_S: Final = 3.0
+SLEEP_MIN_S: Final = 60.0
+
+_IN_TRANSIT: Final = (Wait.DELIVERY, Wait.INBOX)  # every task passes through these
+_RUNNING: Final = (ports.TaskState.SUBMITTED, ports.TaskState.WORKING)
 
 
 async def poll_task(run: JobRun) -> None:
-    """Handle `awaiting_task`: poll until the task ends, asks a question or times out."""
+    """Handle `awaiting_task`: poll until the task ends, asks, times out, or its wait ends."""
     progress = Progress(run)
+    sleep = _SleepWatch(run)
+    is_queued = False
     with contextlib.closing(Subscription(run)) as subscription:
         while _is_working(run):
-            clocks = await run.lease.read_clocks()
+            clocks = await sleep.read_clocks()
             age_s, left_s = clocks.since_task_s or 0.0, clocks.task_s or 0.0
-            await _run_controls(run, age_s)
+            was_waiting = run.job.wait_cause is not None
+            await _run_controls(run, age_s, is_waiting=was_waiting or is_queued)
             if not _is_working(run):
                 return
             # Poll even after the deadline: the task may have finished while the bridge was down.
             response = await _get_task(run)
             crashpoint(crashpoints.POLLED)
             if isinstance(response, ports.Task):
+                is_queued = response.view.wait is not None
+                await _follow_wait(run, response.view, clocks)
+                if not _is_working(run) or (was_waiting and response.view.state in _RUNNING):
+                    return  # start afresh: with the new deadline, and the controls that waited
                 await _apply_status(run, response.view, progress, age_s)
             else:
                 await _handle_failed_poll(run, response, expired=left_s <= 0)
-            if _is_working(run) and left_s <= 0:
+            if _is_working(run) and left_s <= 0 and await _has_timed_out(run):
                 code = None if isinstance(response, ports.Task) else response.code
                 await submit.abandon_task(run, Reason.TASK_TIMEOUT, code=code)
             elif _is_working(run):
                 if isinstance(response, ports.Task):
                     subscription.start()
-                await run.sleep(min(_next_delay_s(run, age_s, subscription), left_s))
+                delay_s = _next_delay_s(run, age_s, subscription)
+                await run.sleep(min(delay_s, left_s) if left_s > 0 else delay_s)
+
+
+class _SleepWatch:
+    """Notices a suspension of this host, during which only the database's clock goes on."""
+
+    def __init__(self, run: JobRun) -> None:
+        self._run = run
+        self._offset_s = math.inf
+
+    async def read_clocks(self) -> Clocks:
+        """Read the job's clocks. If the runner times the turn, they leave out any sleep."""
+        run = self._run
+        clocks = await run.lease.read_clocks()
+        offset_s = clocks.since_created_s - time.monotonic()
+        slept_s = offset_s - self._offset_s
+        self._offset_s = offset_s
+        if slept_s < SLEEP_MIN_S or not (await read_timeouts(run)).is_backstop:
+            return clocks
+        await run.lease.discount_sleep(slept_s)
+        return await run.lease.read_clocks()
+
+
+async def _has_timed_out(run: JobRun) -> bool:
+    """Read the deadline again: the end of a wait may have moved it."""
+    return ((await run.lease.read_clocks()).task_s or 0.0) <= 0
+
+
+async def _follow_wait(run: JobRun, view: ports.TaskView, clocks: Clocks) -> None:
+    """Release the job while its gateway queues the task. A short wait costs no commit."""
+    age_s = clocks.since_task_s or 0.0
+    is_long = age_s >= (TRANSIT_AFTER_S if view.wait in _IN_TRANSIT else QUEUED_AFTER_S)
+    is_due = is_long or run.job.wait_cause is not None or (clocks.task_s or 0.0) <= 0
+    limit_s = (await read_timeouts(run)).queue_s if view.wait and is_due else None
+    if view.wait is None or limit_s is None:
+        await waits.end_wait(run)
+        return
+    if run.job.poll_failures:
+        await run.lease.record_poll()
+    is_stuck = view.wait is Wait.DELIVERY and age_s >= UNPUBLISHED_AFTER_S
+    await waits.record_wait(run, view.wait, limit_s, "task_not_started" if is_stuck else None)
+    if clocks.waited_s < limit_s + BACKSTOP_S:
+        await waits.release_job(run)
+    await submit.abandon_task(run, Reason.TASK_TIMEOUT, code="wait_timeout")
 
 
 def _is_working(run: JobRun) -> bool:
@@ -66,7 +128,7 @@ def _next_delay_s(run: JobRun, age_s: float, subscription: Subscription) -> floa
 
 
 async def _get_task(run: JobRun) -> ports.GetResult:
-    response = await run.agents.get(run.job.ghost, run.job.task_id or "")
+    response = await waits.watch_request(run, run.agents.get(run.job.ghost, run.job.task_id or ""))
     run.pauses.record_response(run.job.ghost, response)
     return response
 
@@ -92,7 +154,8 @@ async def _apply_status(
             await run.lease.record_unstarted_task()
         else:
             await run.lease.record_poll()
-        await progress.show(view, age_s)
+        if view.wait is None:
+            await progress.show(view, age_s)
 
 
 async def _wait_for_operator(run: JobRun, view: ports.TaskView, age_s: float) -> None:
@@ -119,11 +182,18 @@ async def _handle_failed_poll(
     run: JobRun, response: ports.TaskGone | ports.Unreachable | ports.AuthFailed, *, expired: bool
 ) -> None:
     policy, ghost = run.policy, run.job.ghost
-    if isinstance(response, ports.TaskGone):
+    outage = waits.find_outage(response)
+    if not outage:
+        await waits.end_wait(run)
+    if outage and await waits.wait_for_return(run, outage):
+        is_late = waits.has_own_deadline(run) and await _has_timed_out(run)
+        reason = Reason.TASK_TIMEOUT if is_late else Reason.TASK_UNREACHABLE
+        await submit.abandon_task(run, reason, code=outage)
+    elif isinstance(response, ports.TaskGone):
         await run.commit_result(Reason.TASK_LOST, code=response.code)
-    elif isinstance(response, ports.AuthFailed) and expired:
+    elif isinstance(response, ports.AuthFailed) and expired and await _has_timed_out(run):
         run.pause_peer(ghost)
-        await run.commit_result(Reason.TASK_TIMEOUT, code=response.code)
+        await submit.abandon_task(run, Reason.TASK_TIMEOUT, code=response.code)
     elif isinstance(response, ports.AuthFailed):
         await run.back_off_from(ghost, response.code)
     elif response.code == TOO_LARGE_CODE:
@@ -134,10 +204,13 @@ async def _handle_failed_poll(
             await submit.abandon_task(run, Reason.TASK_UNREACHABLE, code=response.code)
 
 
-async def _run_controls(run: JobRun, age_s: float) -> None:
+async def _run_controls(run: JobRun, age_s: float, *, is_waiting: bool) -> None:
     """Post the placeholder when it is due, and run controls. A failed placeholder is ignored."""
     job = run.job
-    wanted = job.placeholder or age_s >= run.policy.placeholder_after_s
+    if waits.is_disconnected(run):  # a poll goes first, so that no call is lost on the way
+        run.lease.wake.clear()
+        return
+    wanted = job.placeholder or (age_s >= run.policy.placeholder_after_s and not is_waiting)
     if wanted and job.primary_event_id is None:
         with contextlib.suppress(Undeliverable):
             await controls.post_placeholder(run, required=False)
@@ -156,6 +229,8 @@ async def wait_for_input(run: JobRun) -> None:
             await controls.plan_question(run)
         elif await _poll_waiting_task(run):
             return
+        if await _hold_calls(run):
+            return
         await controls.run_open_controls(run)
     except Undeliverable as error:
         await submit.abandon_task(run, error.reason, code=error.code)
@@ -168,9 +243,23 @@ async def wait_for_input(run: JobRun) -> None:
     if await _was_question_closed(run):  # whatever the agent made of the cancellation
         await run.commit_result(Reason.CANCELED)
         return
-    delay_s = domain.poll_delay_s(run.input_wait_timeout_s - left_s, run.rng)
+    if waits.is_disconnected(run):
+        await waits.release_job(run)
+    delay_s = domain.poll_delay_s((await read_timeouts(run)).input_s - left_s, run.rng)
     await run.lease.release(min(max(delay_s, INPUT_POLL_MIN_S), left_s))
     raise Released
+
+
+async def _hold_calls(run: JobRun) -> bool:
+    """Keep an answer or cancellation while the agent is offline. Return whether that expired."""
+    if not waits.is_disconnected(run):
+        return False
+    if not any(call.open for call in await run.lease.read_controls(*domain.CALLS)):
+        return False
+    code = run.job.error_code or TIMEOUT_CODE
+    await waits.wait_for_return(run, code)
+    await submit.abandon_task(run, Reason.TASK_UNREACHABLE, code=code)
+    return True
 
 
 async def _find_why_unanswerable(run: JobRun) -> Reason | None:
@@ -190,12 +279,20 @@ async def _was_question_closed(run: JobRun) -> bool:
 async def _poll_waiting_task(run: JobRun) -> bool:
     """Poll a waiting task, and return whether it has moved on without an answer.
 
-    A failed poll is ignored here: the input timeout limits the wait.
+    A failed poll uses no attempt here: the input timeout limits the wait.
     """
-    calls, generation = await run.lease.read_controls(*domain.CALLS), run.job.generation
-    if any(call.state is ControlState.PREPARED for call in calls):
+    calls = await run.lease.read_controls(*domain.CALLS)
+    is_interrupted = any(call.state is ControlState.PREPARED for call in calls)
+    if is_interrupted and not waits.is_disconnected(run):
         return False  # the interrupted call is recorded first
     response = await _get_task(run)
+    if outage := waits.find_outage(response):
+        await waits.record_outage(run, outage)
+        return False
+    await waits.end_wait(run)
+    if is_interrupted:
+        return False
+    generation = run.job.generation
     if isinstance(response, ports.Task):
         await _apply_status(run, response.view, Progress(run), 0.0)
     elif isinstance(response, ports.TaskGone):

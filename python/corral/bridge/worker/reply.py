@@ -11,7 +11,7 @@ from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.messages import CONTINUED, HOW_TO_RETRY, MUTED_SIGN, NOTICES, PURPOSE
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Content, Reader
-from corral.bridge.worker import controls, progress
+from corral.bridge.worker import cancellations, controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.readers import check_asker
 from corral.bridge.worker.send_event import (
@@ -129,12 +129,12 @@ def _first_txn_id(run: JobRun) -> str:
 
 def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
     """Return None if the reason's own notice says everything."""
-    if reason is Reason.TASK_INTERRUPTED and job.result:
+    if reason in {Reason.TASK_INTERRUPTED, Reason.TASK_TIMEOUT} and job.result:
         notice = NOTICES[reason].removesuffix(HOW_TO_RETRY).rstrip()
         offer = HOW_TO_RETRY if job.has_event and not job.held else ""
         return "\n\n".join(filter(None, (notice, job.result, note, offer)))
     if job.held and reason in RETRYABLE:
-        return NOTICES[reason].removesuffix(HOW_TO_RETRY)
+        return NOTICES[reason].removesuffix(HOW_TO_RETRY) + note
     offer = RETRY_OFFER if job.retryable and job.has_event else ""
     first_line = (job.result or "").partition("\n")[0]  # of a notice, it is the server's own
     if offer and reason is Reason.RUN_FAILED and first_line.endswith(NOTHING_RAN):
@@ -154,6 +154,8 @@ def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
     _, reason = intended_outcome(job)
     if job.excerpt and reason not in {Reason.ANSWERED, Reason.NOTHING_TO_REPORT}:
         where = dataclasses.replace(where, note=f"{PURPOSE} {job.excerpt}")
+    if owed := cancellations.describe_cancellation(job):
+        where = dataclasses.replace(where, note=f"{owed} {where.note}".strip())
     text = _compose_text(job, reason, where.note)
     if text is not None:
         failed = reason is Reason.TASK_FAILED

@@ -12,17 +12,20 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
-from corral.bridge.ledger.lease import failure_details
+from corral.bridge.ledger.lease import failure_details, owed_cancellation
 from corral.bridge.scheduler.agent_requests import split_requests
-from corral.bridge.worker import blocking, budget_check, merge, preflight
+from corral.bridge.wait_causes import Cause
+from corral.bridge.worker import blocking, budget_check, cancellations, merge, preflight, waits
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
+from corral.bridge.worker.timeouts import choose_timeouts, read_timeouts
 from corral.bridge.worker.usage_limits import explain_reset
 from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health
 from corral.core.text import without_control
 from corral.core.wire import a2a
+from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
-CANCEL_TIMEOUT_S: Final = 5.0  # timeout of a best-effort cancellation
+CANCEL_TIMEOUT_S: Final = 5.0  # of the search for a cancelled call's task
 CAUSE_MAX_CHARS: Final = 300
 DECLINED: Final = "The agent declined this request."
 _CONTEXT_REFUSALS: Final = frozenset(
@@ -50,17 +53,50 @@ async def _attempt_call(run: JobRun) -> None:
     if clocks.cancel_pending:
         await run.commit_result(Reason.CANCELED)
         return
-    if clocks.task_s is not None and clocks.task_s <= 0:
+    if job.wait_cause is None and clocks.task_s is not None and clocks.task_s <= 0:
         await run.commit_result(Reason.AGENT_UNREACHABLE, code="deadline")
         return
-    if refusal := await preflight.check_job(run, clocks.since_created_s):
+    if outage := await _probe_agent(run):
+        await _wait_unsent(run, outage)
+    elif refusal := await preflight.check_job(run, clocks.since_created_s):
         await run.commit_result(refusal, text=run.refused_file)
-        return
-    if job.task_id is not None:
-        await run.lease.adopt_task(task_timeout_s=policy.task_timeout_s)
+    elif job.task_id is not None:
+        await run.lease.adopt_task(task_timeout_s=(await read_timeouts(run)).task_s)
         crashpoint(crashpoints.TASK)
     elif not await budget_check.deny_over_budget(run):
         await _call_agent(run, policy, clocks.since_created_s)
+
+
+async def _probe_agent(run: JobRun) -> str | None:
+    """Return a code if the agent is still offline.
+
+    This is a read, so a kill during the wait cannot leave the message possibly sent.
+    """
+    job = run.job
+    if not waits.is_disconnected(run):
+        return None
+    request = run.agents.get(job.ghost, f"corral-probe-{job.job_id}")
+    return waits.find_outage(await waits.watch_request(run, request))
+
+
+async def _wait_unsent(run: JobRun, code: str) -> None:
+    if await waits.wait_for_return(run, code):
+        await run.commit_result(Reason.AGENT_UNREACHABLE, code=code)
+    else:
+        await run.retry_later(code)
+
+
+async def _wait_for_capacity(run: JobRun, code: str) -> None:
+    """Retry for as long as the gateway would queue the task, or else as the task could run."""
+    if waits.is_disconnected(run):
+        await waits.end_wait(run)
+    timeouts = await read_timeouts(run)
+    limit_s = min(timeouts.queue_s or timeouts.task_s, timeouts.task_s)
+    await waits.record_wait(run, Cause.FULL, limit_s, code)
+    if (await run.lease.read_clocks()).waited_s < limit_s:
+        await run.lease.release(run.policy.retry_max_s)
+        raise Released
+    await run.commit_result(Reason.AGENT_UNREACHABLE, code="deadline")
 
 
 async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None:
@@ -74,7 +110,8 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None
     context_id = job.context_id or known or proposed
-    await run.lease.prepare_call(task_timeout_s=policy.task_timeout_s, context_id=context_id)
+    timeout_s = choose_timeouts(run, card).task_s
+    await run.lease.prepare_call(task_timeout_s=timeout_s, context_id=context_id)
     crashpoint(crashpoints.PREPARED)
     response = await _send_message(run)
     context_refused = isinstance(response, ports.Refused) and response.code in _CONTEXT_REFUSALS
@@ -88,7 +125,12 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
 async def _fetch_card(run: JobRun, waited_s: float) -> ports.Card | None:
     """Return the agent's card. Without a usable one, the job is released or ended."""
     ghost = run.job.ghost
-    response = await run.agents.card(ghost)
+    response = await waits.watch_request(run, run.agents.card(ghost))
+    if outage := waits.find_outage(response):
+        await _wait_unsent(run, outage)
+        return None
+    if not isinstance(response, ports.Card):
+        await waits.end_wait(run)
     match response:
         case ports.Card():
             return response
@@ -120,8 +162,11 @@ async def _record_response(run: JobRun, response: ports.SendResult) -> None:
             await run.commit_reply(response)
         case ports.Refused():
             await run.commit_result(Reason.AGENT_REFUSED, code=response.code)
-        case ports.NotSent(full=True):  # retry until the task's deadline, without using attempts
-            await _release_unsent(run, response.code, timedelta(seconds=run.policy.retry_max_s))
+        case ports.NotSent() if response.full or waits.find_outage(response):
+            await run.lease.record_unsent()
+            crashpoint(crashpoints.NOT_SENT)
+            wait = _wait_for_capacity if response.full else _wait_unsent
+            await wait(run, response.code)
         case ports.NotSent():
             await _release_unsent(run, response.code, run.retry_delay(), count=True)
         case ports.AuthFailed():
@@ -131,6 +176,7 @@ async def _record_response(run: JobRun, response: ports.SendResult) -> None:
 
 
 async def _release_unsent(run: JobRun, code: str, delay: timedelta, *, count: bool = False) -> None:
+    await waits.end_wait(run)
     await run.lease.release_unsent(code, delay=delay, count_attempt=count)
     crashpoint(crashpoints.NOT_SENT)
     raise Released
@@ -161,16 +207,16 @@ async def abandon_task(
     context_id: str | None = None,
     task_id: str | None = None,
 ) -> None:
-    """End a job whose task is still open, then try once to cancel the task."""
-    open_task = task_id or run.job.task_id
-    await run.commit_result(reason, code=code, context_id=context_id, task_id=task_id)
-    response = None
-    if open_task is not None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(CANCEL_TIMEOUT_S):
-                response = await run.agents.cancel(run.job.ghost, open_task)
-    if isinstance(response, ports.Canceled):
-        await run.lease.record_cost(response.view.cost)
+    """End a job whose task is still open, and cancel the task now or when its agent is back."""
+    has_task = (task_id or run.job.task_id) is not None
+    is_offline = waits.is_disconnected(run)
+    owed = [owed_cancellation()] if has_task else []
+    await run.commit_result(
+        reason, code=code, context_id=context_id, task_id=task_id, together=owed
+    )
+    crashpoint(crashpoints.ABANDONED)
+    if has_task and not is_offline:
+        await cancellations.cancel_abandoned(run)
 
 
 async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> None:
@@ -185,23 +231,15 @@ async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> 
         await abandon_task(run, reason, context_id=view.context_id or None, task_id=view.task_id)
         return
     files = content.question_files(view)
+    timeouts = await read_timeouts(run)
     await run.lease.await_input(
         view,
         question=content.question_text(view) + note,
         files=pack_artifacts(files) if files else None,
-        timeout_s=run.input_wait_timeout_s,
-        next_turn_s=await _find_next_turn_s(run),
+        timeout_s=timeouts.input_s,
+        next_turn_s=timeouts.next_turn_s,
     )
     crashpoint(crashpoints.ASKED)
-
-
-async def _find_next_turn_s(run: JobRun) -> float:
-    """An answer restarts the turn timeout in an agent's card. A shorter task timeout is a total."""
-    if run.agent_policy is None:
-        return 0.0
-    card, task_s = await run.agents.card(run.job.ghost), run.agent_policy.task_timeout_s
-    turn_s = card.turn_timeout_s if isinstance(card, ports.Card) else None
-    return min(turn_s + a2a.TIMEOUT_MARGIN_S, task_s) if turn_s and turn_s <= task_s else 0.0
 
 
 END_REASONS = {
@@ -247,7 +285,7 @@ async def finish_if_done(
 
 def _explain_failure(view: ports.TaskView) -> Change:
     """Only a notice's first line is the server's own. The agent's text so far may follow it."""
-    has_failed = view.notice in health.FAILED_OUTCOMES
+    has_failed = view.notice in {*health.FAILED_OUTCOMES, NOT_STARTED_OUTCOME}
     cause = None
     if has_failed or view.notice in health.UNUSABLE_OUTCOMES:
         cause = (
@@ -288,29 +326,58 @@ async def _cancel_blocked_call(run: JobRun) -> None:
 
 async def _resend_message(run: JobRun) -> bool:
     """Resend to an idempotent agent, waiting out an outage. Return whether that settled it."""
-    if not run.files and await preflight.load_attachments(run, run.job.attachments):
-        return False
     async for _ in _recovery_attempts(run):
-        card = await run.agents.card(run.job.ghost)
-        if isinstance(card, ports.Refused):
-            return False
-        if isinstance(card, ports.Card):
-            if not await _is_within_retention(run, card):
-                return False
-            _, lineage = await run.lease.read_conversation()
-            await run.load_metadata(card, lineage)
-            response = await _send_message(run)
-            if isinstance(
-                response, ports.Refused
-            ):  # the first attempt may still have started a task
-                return False
-            if response == ports.PossiblySent(TOO_LARGE_CODE):
-                await run.commit_result(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)
-                return True
-            if not isinstance(response, ports.NotSent | ports.PossiblySent | ports.AuthFailed):
-                await _record_response(run, response)
-                return True
+        outcome = await _probe_agent(run) or await _resend_once(run)
+        if isinstance(outcome, bool):
+            return outcome
+        if outcome is not None and await waits.wait_for_return(run, outcome):
+            break
     return False
+
+
+async def _resend_once(run: JobRun) -> bool | str | None:
+    """Return whether the call is settled, or the code of an outage, or None to try again."""
+    card = await waits.watch_request(run, run.agents.card(run.job.ghost))
+    if isinstance(card, ports.Unreachable | ports.AuthFailed):
+        return waits.find_outage(card)
+    if isinstance(card, ports.Refused) or not await _may_resend(run, card):
+        return False
+    if run.job.wait_cause == Cause.OFFLINE and (await run.lease.read_clocks()).cancel_pending:
+        return await _find_cancelled_task(run)
+    _, lineage = await run.lease.read_conversation()
+    await run.load_metadata(card, lineage)
+    response = await _send_message(run)
+    if response == ports.PossiblySent(TOO_LARGE_CODE):
+        await run.commit_result(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)
+    elif isinstance(response, ports.Task | ports.Reply):
+        await waits.end_wait(run)
+        await _record_response(run, response)
+    else:  # after a refusal, the first attempt may still have started a task
+        return False if isinstance(response, ports.Refused) else waits.find_outage(response)
+    return True
+
+
+async def _may_resend(run: JobRun, card: ports.Card) -> bool:
+    """Load the message's files. After an outage, repeat the checks of a first attempt too."""
+    if not await _is_within_retention(run, card):
+        return False
+    if run.job.wait_cause == Cause.OFFLINE:
+        return not await preflight.check_job(run, await run.lease.read_age_s())
+    return bool(run.files) or not await preflight.load_attachments(run, run.job.attachments)
+
+
+async def _find_cancelled_task(run: JobRun) -> bool | str | None:
+    """Search instead of resending, which could start the work that was cancelled."""
+    job = run.job
+    response = await run.agents.find(job.ghost, job.context_id or "", job.message_id)
+    if outage := waits.find_outage(response):
+        return outage
+    if isinstance(response, ports.Task):
+        await waits.end_wait(run)
+        await record_task(run, response.view)
+    else:
+        await run.commit_result(Reason.CALL_ABANDONED)
+    return True
 
 
 async def _is_within_retention(run: JobRun, card: ports.Card) -> bool:
@@ -325,9 +392,12 @@ async def _find_task(run: JobRun) -> bool:
     async for _ in _recovery_attempts(run):
         response = await run.agents.find(job.ghost, job.context_id or "", job.message_id)
         if isinstance(response, ports.Task):
+            await waits.end_wait(run)
             await record_task(run, response.view)
             return True
         if isinstance(response, ports.Unsupported | ports.AuthFailed):
+            return False
+        if (outage := waits.find_outage(response)) and await waits.wait_for_return(run, outage):
             return False
     return False
 

@@ -171,14 +171,19 @@ async def test_a_full_gateway_is_retried(one_target, tmp_path, token):
         assert bridge.world.rooms.said() == ["hi"]
 
 
-async def test_task_that_the_bridge_gives_up_makes_room_at_the_gateway(one_target, tmp_path, token):
+async def test_task_that_the_bridge_gives_up_makes_room_at_the_gateway(
+    one_target, tmp_path, token, monkeypatch
+):
+    monkeypatch.setattr(
+        "corral.bridge.worker.cancellations.STOP_WAIT_S", 0
+    )  # the stub confirms none
     url = f"unix:{tmp_path / 'socket'}:/a2a/scout/"
     policy = AgentPolicy(task_timeout_s=0.5)
     async with (
         gateway(tmp_path, limits=Limits(open_tasks_max=1)) as found,
         bridged(one_target, url, policy=policy, token_file=token) as bridge,
     ):
-        await bridge.receive(mention("e1", text="work"))
+        await bridge.receive(mention("e1", text="begin work"))
         assert await bridge.quiet() == [("ambiguous", "task_timeout")]
         [row] = await bridge.rows()
 

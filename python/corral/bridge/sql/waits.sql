@@ -1,0 +1,73 @@
+-- What the open jobs wait for, and the notices about it. A query is `waits`, then another statement.
+
+-- name: waits
+-- $1 whether order is per conversation, $2 the limit on all leases, $3 that on one agent's
+WITH leases AS MATERIALIZED (
+    SELECT ghost FROM bridge_delegations
+     WHERE terminal_at IS NULL AND lease_expires_at > statement_timestamp()
+), causes AS (
+    SELECT d.*, coalesce(moved_to, room_id) AS room, CASE
+        WHEN wait_cause = 'offline' THEN coalesce(
+            (SELECT CASE kind WHEN 'cancel' THEN 'cancel' ELSE 'answer' END
+               FROM bridge_delegation_controls
+              WHERE job_id = d.job_id AND terminal_at IS NULL AND kind IN ('cancel', 'continuation')
+                AND (d.attempts > d.never_left OR d.task_id IS NOT NULL)
+              ORDER BY kind LIMIT 1),
+            'offline')
+        WHEN wait_cause IS NOT NULL OR state <> 'pending' OR lease_owner IS NOT NULL THEN wait_cause
+        WHEN bridge_is_offline(coalesce(moved_to, room_id), ghost) THEN 'offline'
+        WHEN EXISTS (SELECT FROM bridge_delegations AS older
+                      WHERE older.terminal_at IS NULL AND older.seq < d.seq
+                        AND (older.room_id = d.room_id OR older.moved_to = d.room_id)
+                        AND bridge_queues_behind(d, older)
+                        AND (NOT $1::boolean
+                             OR (older.ghost, bridge_context_thread(older.context_key))
+                                = (d.ghost, bridge_context_thread(d.context_key)))) THEN 'earlier'
+        WHEN (SELECT count(*) FROM leases) >= $2::bigint
+          OR (SELECT count(*) FROM leases WHERE ghost = d.ghost) >= $3::bigint THEN 'workers'
+        END AS waits_for
+      FROM bridge_delegations AS d WHERE terminal_at IS NULL
+), waits AS (
+    -- A turn gets one notice for each cause. An outage before it and one during it are two.
+    SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s,
+           extract(epoch FROM statement_timestamp() - waiting_since)::float8 AS waited_s,
+           concat_ws('-', 'delayed', job_id, input_generation, CASE
+               WHEN waits_for IN ('workers', 'full', 'busy') THEN 'busy'
+               WHEN waits_for = 'offline' AND task_id IS NULL THEN 'unsent'
+               ELSE waits_for END) AS notice_id
+      FROM causes
+)
+
+-- name: announce
+-- Queue a notice for each wait of $4 seconds, or of $5 if every request passes through it. At most
+-- $6 are unsent at any time. Those about an offline agent are due at once.
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root)
+SELECT notice_id, 'delayed', room, ghost, sender,
+       CASE WHEN origin = 'message' AND moved_to IS NULL THEN event_id END,
+       CASE WHEN moved_to IS NULL THEN thread_root END
+  FROM waits
+ WHERE CASE waits_for
+           WHEN 'cancel' THEN true
+           WHEN 'answer' THEN true
+           WHEN 'offline' THEN origin = 'message' AND state <> 'awaiting_input'
+           WHEN 'earlier' THEN false
+           WHEN 'reconnect' THEN false
+           ELSE origin = 'message' AND waits_for IS NOT NULL AND coalesce(waited_s, age_s)
+                >= CASE WHEN wait_cause IN ('delivery', 'inbox') THEN $5::float8 ELSE $4::float8 END
+       END
+   AND NOT EXISTS (SELECT FROM bridge_room_notices AS n WHERE n.notice_id = waits.notice_id)
+ ORDER BY waits_for NOT IN ('offline', 'cancel', 'answer'), seq
+ LIMIT greatest(0, $6::bigint - (SELECT count(*) FROM bridge_room_notices
+                                  WHERE done_at IS NULL AND kind = 'delayed'))
+ON CONFLICT DO NOTHING;
+
+-- name: find
+-- The wait of the notice $4, unless it has ended.
+SELECT waits_for, wait_cause, wait_limit_s - waited_s AS left_s, age_s,
+       task_id IS NOT NULL OR attempts > never_left AS was_sent
+  FROM waits WHERE job_id = split_part($4, '-', 2) AND notice_id = $4;
+
+-- name: room_status
+SELECT ghost, state, step, waits_for, age_s,
+       CASE WHEN origin = 'message' THEN sender ELSE origin || ' ' || origin_name END AS sender
+  FROM waits WHERE room = $4 ORDER BY seq;

@@ -1,0 +1,59 @@
+"""What a job can wait for, and the words for it. No I/O.
+
+A job's cause is one of the bridge's own, or a `corral.core.wire.waits.Wait` from its gateway.
+"""
+
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import Final
+
+from corral.core.wire import waits
+
+
+class Cause(StrEnum):
+    RECONNECT = "reconnect"  # the first seconds without a connection, as during a restart
+    OFFLINE = "offline"
+    FULL = "full"  # the agent accepts no more tasks
+    # These follow from the ledger's other rows, and are not stored.
+    ANSWER = "answer"
+    CANCEL = "cancel"
+    EARLIER = "earlier"
+    WORKERS = "workers"
+
+
+DISCONNECTED: Final = frozenset({Cause.RECONNECT, Cause.OFFLINE})
+TEXTS: Final[Mapping[str, str]] = {
+    **{wait.value: text for wait, text in waits.TEXTS.items()},
+    Cause.RECONNECT: "Waiting for a connection to the agent.",
+    Cause.OFFLINE: "Waiting: the agent is offline.",
+    Cause.FULL: waits.TEXTS[waits.Wait.BUSY],
+    Cause.ANSWER: "Waiting: the agent is offline, so it does not have your answer yet.",
+    Cause.CANCEL: (
+        "Waiting: the agent is offline, and has not confirmed the cancellation. "
+        "The work may still run."
+    ),
+    Cause.EARLIER: "Waiting for an earlier request in this room.",
+    Cause.WORKERS: "Waiting: too many other requests are running.",
+}
+
+
+def compose_notice(cause: str, left_s: float | None, *, was_sent: bool) -> str:
+    """Say what a request waits for, what happens next, and for how long if that is known."""
+    limit = "" if left_s is None else f" I wait for up to {format_limit(left_s)}."
+    if cause in {Cause.ANSWER, Cause.CANCEL}:
+        return f"{TEXTS[cause]} I will pass it on when the agent is back.{limit}"
+    if cause != Cause.OFFLINE:
+        outlook = "Your request runs as soon as it can."
+    elif was_sent:
+        outlook = "Your request may still be running there. I will fetch its reply when it is back."
+    else:
+        outlook = "Your request runs when it is back."
+    return f"{TEXTS.get(cause, 'Waiting.')} {outlook}{limit} Send `!cancel` to cancel."
+
+
+def format_limit(seconds: float) -> str:
+    """Round to the largest unit of which there are at least two."""
+    for unit, unit_s in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+        if seconds >= 2 * unit_s:
+            return f"{round(seconds / unit_s)} {unit}"
+    return f"{max(2, round(seconds))} seconds"

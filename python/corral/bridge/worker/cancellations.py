@@ -1,0 +1,129 @@
+"""Cancel the task of a job that the bridge has given up, however long its agent is offline.
+
+The cancellation is committed with the job's result. It is sent again only if it was not sent, or
+to an idempotent agent.
+"""
+
+import asyncio
+import contextlib
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final
+
+from corral.bridge import crashpoints, ports
+from corral.bridge.domain import Reason
+from corral.bridge.ledger import audit
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.jobs import Job
+from corral.bridge.worker import waits
+from corral.bridge.worker.context import JobRun, Policy
+from corral.core import logs
+from corral.core.crashpoints import crashpoint
+from corral.core.sqlfiles import load_sql
+from corral.core.text import storable
+from corral.core.wire.waits import STOP_WAIT_S
+
+SQL: Final = load_sql("corral.bridge", "sql/cancellations.sql")
+KEPT_FOR: Final = timedelta(days=7)
+CALL_TIMEOUT_S: Final = 15.0  # above the connect timeout, which proves that nothing was sent
+STOP_POLL_S: Final = 0.5
+BATCH: Final = 32
+UNCONFIRMED: Final = "The agent has not confirmed the cancellation, so the work may still run."
+KEPT: Final = f"I keep trying to cancel it for up to {KEPT_FOR.days} days."
+
+_log = logs.get("bridge.worker")
+
+
+async def cancel_abandoned(run: JobRun) -> None:
+    """Make the first attempt before the notice is posted, so that it can say what was done."""
+    await run.lease.record_cancellation(is_owed=True, is_sent=True)
+    response = await _send_cancellation(run.agents, run.job)
+    if isinstance(response, ports.NotSent | ports.AuthFailed):
+        await run.lease.record_cancellation(is_owed=True, is_sent=False)
+    elif not isinstance(response, ports.PossiblySent):
+        actions = None
+        if isinstance(response, ports.Canceled):
+            view = response.view
+            if run.job.reason is Reason.TASK_TIMEOUT:
+                view = await _wait_until_stopped(run, view)
+                actions = storable(view.actions) or None
+            await run.lease.record_cost(view.cost)
+        await run.lease.record_cancellation(is_owed=False, is_sent=True, actions=actions)
+
+
+async def _wait_until_stopped(run: JobRun, view: ports.TaskView) -> ports.TaskView:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(STOP_WAIT_S):
+            while view.cost_pending and not view.actions:
+                await asyncio.sleep(STOP_POLL_S)
+                response = await run.agents.get(run.job.ghost, view.task_id)
+                if not isinstance(response, ports.Task):
+                    break
+                view = response.view
+    return view
+
+
+async def _send_cancellation(agents: ports.Agents, job: Job) -> ports.CancelResult:
+    audit.log_call(job, "cancel", job.job_id)
+    try:
+        async with asyncio.timeout(CALL_TIMEOUT_S):
+            response = await agents.cancel(job.ghost, job.task_id or "")
+    except TimeoutError:
+        response = ports.PossiblySent("a2a_timeout")
+    crashpoint(crashpoints.ABANDON_CALLED)
+    return response
+
+
+def describe_cancellation(job: Job) -> str:
+    """Return what the job's notice says about a cancellation that is still owed."""
+    if job.cancel_due_at is None:
+        return ""
+    return UNCONFIRMED if job.cancel_sent else f"{UNCONFIRMED} {KEPT}"
+
+
+@dataclass(frozen=True, slots=True)
+class OwedCancellations:
+    """Delivers the cancellations of ended jobs. Any number of workers may do so."""
+
+    ledger: Ledger
+    agents: ports.Agents
+    policy: Policy
+
+    async def send_due(self) -> None:
+        lease = timedelta(seconds=self.policy.lease_s)
+        rows = await self.ledger.fetch(SQL["claim"], lease, BATCH, KEPT_FOR)
+        await asyncio.gather(*map(self._deliver, rows))
+
+    async def _deliver(self, row: Any) -> None:
+        job = Job.of(row)
+        if row["expired"] or job.ghost not in self.policy.agents:
+            _log.warning("cancellation was never confirmed", job_id=job.job_id, agent=job.ghost)
+            await self._settle(job, is_owed=False)
+            return
+        # A read goes first, so that an outage cannot leave the cancellation possibly sent.
+        found = await self.agents.get(job.ghost, job.task_id or "")
+        if waits.find_outage(found) or isinstance(found, ports.AuthFailed):
+            await self._settle(job, is_owed=True)
+        elif _has_ended(found) or (job.cancel_sent and not await self._is_idempotent(job.ghost)):
+            await self._settle(job, is_owed=False)
+        elif await self.ledger.fetchval(SQL["prepare"], job.job_id, job.cancel_due_at):
+            response = await _send_cancellation(self.agents, job)
+            if isinstance(response, ports.NotSent | ports.AuthFailed):
+                await self._settle(job, is_owed=True)
+            else:
+                is_unknown = isinstance(response, ports.PossiblySent)
+                await self._settle(job, is_owed=is_unknown, is_sent=True)
+
+    async def _is_idempotent(self, ghost: str) -> bool:
+        return self.policy.agents[ghost].trusts_idempotency(await self.agents.card(ghost))
+
+    async def _settle(self, job: Job, *, is_owed: bool, is_sent: bool = False) -> None:
+        delay = timedelta(seconds=self.policy.retry_max_s) if is_owed else None
+        outcome = delay, is_sent or job.cancel_sent
+        await self.ledger.execute(SQL["settle"], job.job_id, job.cancel_due_at, *outcome)
+
+
+def _has_ended(response: ports.GetResult) -> bool:
+    if isinstance(response, ports.Task):
+        return response.view.state in ports.TASK_ENDED
+    return isinstance(response, ports.TaskGone)

@@ -1,0 +1,334 @@
+"""A busy, sleeping or offline agent is waited for, and nothing reaches it twice."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.intake import room_notices
+from corral.bridge.ledger import waits as notices
+from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
+from corral.bridge.worker import poll, waits
+from tests.contract.bridge.ledger.chat import DIRECT
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+from tests.unit.bridge.sample_events import reply
+
+pytestmark = pytest.mark.suite("ci")
+quick = pytest.mark.suite("quick")
+GATEWAY = ports.Card(
+    "agent", "1.0", 86_400, turn_timeout_s=3_600, approval_timeout_s=7_200, wait_timeout_s=86_400
+)
+FAST = {"retry_max_s": 0.02, "claim_interval_s": 0.02}
+LOST = ports.PossiblySent("a2a_disconnected")
+SETTLED = "SELECT count(cancel_due_at) = 0 FROM bridge_delegations"
+IS_POLLED = "SELECT max(polls) > 0 FROM bridge_delegations"
+
+
+class Link:
+    """The network to scout. A call whose name is in `swallows` is lost, and cuts the link."""
+
+    def __init__(self, agent):
+        self.is_cut = False
+        self.has_card = True
+        self.swallows = set()
+        self.failures = 0
+        for name in ("card", "send", "get", "cancel", "find"):
+            setattr(agent, name, self._guard(name, getattr(agent, name)))
+
+    def _guard(self, name, call):
+        async def guarded(first, *rest):
+            if name in self.swallows and not self.is_cut:
+                self.swallows.remove(name)
+                self.is_cut = True
+                return LOST
+            is_cached = name == "card" and self.has_card
+            if not self.is_cut or is_cached or getattr(first, "agent", first) != "scout":
+                return await call(first, *rest)
+            self.failures += 1
+            kind = ports.NotSent if name in {"send", "cancel"} else ports.Unreachable
+            return kind("a2a_connect")
+
+        return guarded
+
+
+@pytest.fixture(autouse=True)
+def link(chat, monkeypatch):
+    monkeypatch.setattr(waits, "OFFLINE_AFTER_S", 0)
+    monkeypatch.setattr(poll, "QUEUED_AFTER_S", 0)
+    monkeypatch.setattr(notices, "NOTICE_AFTER_S", 0)
+    monkeypatch.setattr(room_notices, "INTERVAL_S", 0.05)
+    chat.agent.card_answer = GATEWAY
+    return Link(chat.agent)
+
+
+async def let_pass(chat, time):
+    columns = "created_at prepared_at task_known_at deadline_at input_deadline_at waiting_since"
+    names = (*columns.split(), "running_since", "terminal_at")
+    earlier = ", ".join(f"{name} = {name} - interval '{time}'" for name in names)
+    await chat.ledger.execute(f"UPDATE bridge_delegations SET {earlier}")
+
+
+async def wait_for_failures(chat, link, count):
+    link.failures = 0
+    await chat.wait_for(lambda: link.failures >= count, "failed calls")
+
+
+async def wait_for_polls(chat):
+    chat.agent.gets = 0
+    await chat.wait_for(lambda: chat.agent.gets >= 3, "polls")
+
+
+async def start_task(chat):
+    asked = await chat.write("@scout task inf done")
+    await chat.wait_for_row(IS_POLLED)
+    return asked
+
+
+async def read_run_time_s(chat):
+    return await chat.ledger.fetchval("SELECT sum(run_time_s) FROM bridge_usage")
+
+
+@pytest.mark.parametrize("room", [pytest.param(DIRECT, marks=quick), ROOM])
+async def test_a_queued_task_is_shown_and_uses_no_worker_deadline_or_budget(chat, room):
+    await chat.start(**FAST, concurrency=1, task_timeout_s=600)
+    asked = await chat.write("@scout queued 0 done", room=room)
+    notice = await chat.wait_for_post("the agent is busy", room)
+    assert notice["content"][PARTIAL]
+    assert "up to 24 hours" in notice["content"]["body"]
+    await let_pass(chat, "3h")
+    await chat.write("!status", room=room)
+    await chat.wait_for_post("s old). Waiting: the agent is busy", room)
+    assert await chat.ask("@scout reply x", room=ROOM if room == DIRECT else DIRECT) == "answered"
+    assert not chat.find_posts(PLACEHOLDER, room)
+    chat.agent.tasks["task-1"].wait = None
+    chat.agent.finish(after_polls=3)
+    assert await chat.outcome(asked) == "answered"
+    assert await read_run_time_s(chat) < 600
+
+
+async def test_a_request_without_a_free_worker_is_told(chat):
+    await chat.start(**FAST, concurrency=1)
+    await start_task(chat)
+    await chat.write("reply x", room=DIRECT)
+    await chat.wait_for_post("too many other requests", DIRECT)
+    await chat.write("@scout reply y")
+    await chat.write("!status")
+    await chat.wait_for_post("Waiting for an earlier request")
+
+
+@quick
+async def test_a_sleep_ends_no_turn(chat):
+    await chat.start(**FAST)
+    asked = await start_task(chat)
+    await let_pass(chat, "3 days")
+    chat.agent.finish(after_polls=2)
+    assert await chat.outcome(asked) == "answered"
+    assert await read_run_time_s(chat) < 600
+
+
+@pytest.mark.parametrize(
+    ("card", "settings", "time"),
+    [
+        (GATEWAY, {}, "26h"),
+        (GATEWAY, {"task_timeout_s": 600}, "11m"),
+        (replace(GATEWAY, wait_timeout_s=None), {}, "11m"),
+    ],
+    ids=["backstop", "operator", "older"],
+)
+async def test_a_hung_agent_times_out_with_its_actions(chat, card, settings, time):
+    async def cancel(_agent, task_id):
+        return ports.Canceled(
+            ports.TaskView(task_id, "c", ports.TaskState.CANCELED, actions="Ran `make`.")
+        )
+
+    chat.agent.card_answer = card
+    chat.agent.cancel = cancel
+    await chat.start(**FAST, **settings)
+    asked = await start_task(chat)
+    earlier = f"UPDATE bridge_delegations SET deadline_at = deadline_at - interval '{time}'"
+    await chat.ledger.execute(earlier)
+    assert await chat.outcome(asked) == "task_timeout"
+    assert chat.find_posts("Ran `make`.")
+    assert not chat.find_posts("may still run")
+
+
+@pytest.mark.parametrize("has_card", [pytest.param(True, marks=quick), False])
+async def test_a_message_waits_across_a_restart_and_runs_once(chat, link, has_card):
+    link.is_cut = True
+    link.has_card = has_card
+    await chat.start(**FAST, task_timeout_s=600)
+    asked = await chat.write("@scout task 0.01 done")
+    await chat.wait_for_post(
+        "offline. Your request runs when it is back. I wait for up to 12 hours"
+    )
+    await let_pass(chat, "3h")
+    await chat.start(**FAST, task_timeout_s=600)
+    await wait_for_failures(chat, link, 6)
+    link.is_cut = False
+    assert await chat.outcome(asked) == "answered"
+    assert chat.prompts == ["task 0.01 done"]
+    assert len(chat.find_posts("offline")) == 1
+
+
+async def test_a_waiting_message_can_be_cancelled_or_expires_and_is_retried(chat, link):
+    link.is_cut = True
+    await chat.start(**FAST)
+    dropped = await chat.write("@scout reply never", BOB)
+    asked = await chat.write("@scout reply again")
+    await chat.wait_for(lambda: len(chat.find_posts("12 hours")) == 2, "both notices")
+    await chat.write("!cancel", BOB)
+    assert await chat.outcome(dropped) == "canceled"
+    await wait_for_failures(chat, link, 2)
+    await let_pass(chat, "13h")
+    assert await chat.outcome(asked) == "agent_unreachable"
+    link.is_cut = False
+    assert await chat.ask("!retry") == "answered"
+    assert chat.prompts == ["reply again"]
+
+
+async def test_an_operators_attempt_limit_stays(chat, link):
+    link.is_cut = True
+    await chat.start(**FAST, attempts_max=3)
+    assert await chat.ask("@scout reply x") == "agent_unreachable"
+    assert link.failures == 3
+
+
+async def test_other_agents_pass_an_offline_one(chat, link):
+    room = "!both:example.org"
+    chat.server.create_room(room, ALICE, "@scout:example.org", "@other:example.org")
+    link.is_cut = True
+    await chat.start(**FAST, agents={name: {"url": chat.url} for name in ("scout", "other")})
+    await chat.write("@scout reply one", room=room)
+    last = await chat.write("@scout reply two", room=room)
+    assert await chat.ask("@other reply passed", room=room) == "answered"
+    link.is_cut = False
+    assert await chat.outcome(last) == "answered"
+    assert chat.prompts == ["reply passed", "reply one", "reply two"]
+
+
+@pytest.mark.parametrize("card", [pytest.param(GATEWAY, marks=quick), ports.Card("agent", "1.0")])
+async def test_a_stored_reply_is_fetched_on_return(chat, link, card):
+    chat.agent.card_answer = card
+    await chat.start(**FAST)
+    asked = await start_task(chat)
+    link.is_cut = True
+    await chat.wait_for_post("may still be running there")
+    chat.agent.finish()
+    await let_pass(chat, "3h")
+    await wait_for_failures(chat, link, 2)
+    assert await chat.ledger.fetchval("SELECT poll_failures FROM bridge_delegations") == 0
+    link.is_cut = False
+    assert await chat.outcome(asked) == "answered"
+    assert len(chat.prompts) == 1
+
+
+async def test_a_silent_agent_is_announced_before_the_request_times_out(chat, monkeypatch):
+    monkeypatch.setattr(waits, "SILENT_AFTER_S", 0.05)
+    responds = asyncio.Event()
+
+    async def card(_agent):
+        await responds.wait()
+        return GATEWAY
+
+    chat.agent.card = card
+    await chat.start(**FAST)
+    asked = await chat.write("@scout reply x")
+    await chat.wait_for_post("offline")
+    responds.set()
+    assert await chat.outcome(asked) == "answered"
+
+
+async def test_an_answer_in_time_outlasts_the_questions_timeout(chat, link):
+    await chat.start(**FAST)
+    asked = await chat.write("@scout ask x")
+    question = await chat.wait_for_question()
+    link.is_cut = True
+    await let_pass(chat, "1h")  # within the card's timeout
+    await wait_for_failures(chat, link, 2)
+    await chat.write("yes", **reply(question))
+    await chat.wait_for_post("does not have your answer yet")
+    await let_pass(chat, "3h")
+    await wait_for_failures(chat, link, 2)
+    link.is_cut = False
+    assert await chat.outcome(asked) == "answered"
+    assert chat.prompts == ["ask x", "yes"]
+
+
+@pytest.mark.parametrize("text", ["task inf x", "ask x"])
+async def test_a_persons_cancellation_is_kept(chat, link, text):
+    await chat.start(**FAST)
+    asked = await chat.write(f"@scout {text}")
+    await wait_for_polls(chat)
+    link.is_cut = True
+    await chat.write("!cancel")
+    await chat.wait_for_post("The work may still run")
+    link.is_cut = False
+    assert await chat.outcome(asked) == "task_canceled"
+    assert chat.agent.cancels == ["task-1"]
+
+
+@pytest.mark.parametrize(
+    ("time", "swallows", "idempotent", "cancels"),
+    [
+        pytest.param("2 days", set(), False, 1, marks=quick),
+        ("8 days", set(), False, 0),
+        pytest.param("2 days", {"cancel"}, False, 0, marks=quick),
+        ("2 days", {"cancel"}, True, 1),
+    ],
+)
+async def test_an_abandoned_task_is_cancelled_on_return(
+    chat, link, time, swallows, idempotent, cancels
+):
+    await chat.start(**FAST, offline_wait_s=0.01, scout={"idempotent": idempotent})
+    asked = await start_task(chat)
+    link.is_cut = True
+    assert await chat.outcome(asked) == "task_unreachable"
+    assert chat.find_posts("may still run. I keep trying to cancel it for up to 7 days")
+    await let_pass(chat, time)
+    if time == "8 days":
+        await chat.wait_for_row(SETTLED)
+    link.swallows |= swallows
+    link.is_cut = False
+    await chat.wait_for(lambda: not link.swallows, "the lost call")
+    link.is_cut = False
+    await chat.wait_for_row(SETTLED)
+    assert len(chat.agent.cancels) == cancels
+
+
+@pytest.mark.parametrize("idempotent", [pytest.param(False, marks=quick), True])
+async def test_a_possibly_sent_cancellation_is_repeated_only_if_idempotent(chat, link, idempotent):
+    await chat.start(**FAST, scout={"idempotent": idempotent})
+    asked = await start_task(chat)
+    link.swallows.add("cancel")
+    await chat.write("!cancel")
+    await wait_for_failures(chat, link, 1)
+    chat.agent.finish(after_polls=2)
+    link.is_cut = False
+    assert await chat.outcome(asked) == ("task_canceled" if idempotent else "answered")
+
+
+@quick
+async def test_a_possibly_sent_message_to_another_agent_stays_unknown(chat, link):
+    await chat.start(**FAST)
+    link.swallows.add("send")
+    assert await chat.ask("@scout reply x") == "call_uncertain"
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "reason"),
+    [("", "answered"), ("cancel", "call_abandoned"), ("retention", "call_uncertain")],
+)
+async def test_a_possibly_sent_message_waits_for_an_idempotent_agent(chat, link, meanwhile, reason):
+    await chat.start(**FAST, task_timeout_s=600, scout={"idempotent": True})
+    link.swallows.add("send")
+    asked = await chat.write("@scout task 0.01 x")
+    await chat.wait_for_post("may still be running there")
+    await let_pass(chat, "3h")
+    if meanwhile == "cancel":
+        await chat.write("!cancel")
+    if meanwhile == "retention":
+        chat.agent.card_answer = replace(GATEWAY, idempotent_for_s=3_600)
+    link.is_cut = False
+    assert await chat.outcome(asked) == reason
+    assert len(chat.prompts) == (reason == "answered")
