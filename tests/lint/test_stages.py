@@ -104,7 +104,9 @@ def test_crash(): os._exit(0)
 SERVER = "def test_x(): subprocess.Popen(['sleep', '600'], start_new_session=True)"
 INTERRUPTED = """
 def test_fail(): assert 6 == 7
-def test_long(): subprocess.run(f"kill {os.environ['RUNNER']}; sleep 600", shell=True)
+def test_long():
+    os.kill(int(os.environ['RUNNER']), 15)
+    os.read(os.pipe()[0], 1)
 """
 
 
