@@ -403,7 +403,14 @@ class Bridge:
         resolve = functools.partial(resolve_room, notices.client, notices.directory)
         schedules = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
         retry = functools.partial(admit_retry, addressing, admission)
-        scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set, retry)
+        scheduler = Scheduler(
+            ledger,
+            settings.limits,
+            self.metrics,
+            notices.wake.set,
+            retry,
+            order_per_conversation=settings.order == "conversation",
+        )
         loops: list[Loop] = [lambda: schedules.run(active)]
         loops.append(lambda: scheduler.run(active, schedules.current))
         if settings.has_accounts:

@@ -19,6 +19,7 @@ from corral.bridge.domain import Limits, Origin, Reason
 from corral.bridge.ledger import restores, unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.bridge.scheduler.waiting_runs import WaitingRuns
 from corral.bridge.schedules import store, texts
 from corral.bridge.schedules.schedule import (
     RETENTION,
@@ -54,10 +55,14 @@ class Scheduler:
         metrics: Metrics,
         noticed: Callable[[], None],
         admit_retry: Callable[[Schedule], Awaitable[bool]] | None = None,
+        *,
+        order_per_conversation: bool = False,
     ) -> None:
         self._ledger, self._noticed = ledger, noticed
         self._limits = limits
         self._admit_retry = admit_retry
+        self._waiting = WaitingRuns(ledger, order_per_conversation)
+        self._report_at_s = 0.0
         self._upkeep_at_s = 0.0
         self._wake = asyncio.Event()
         self._stored = metrics.gauge("schedules", "Schedules, by state", ["state"])
@@ -76,7 +81,11 @@ class Scheduler:
 
     async def tick(self) -> float:
         """Handle a batch of what is due, and return the time until the next tick."""
-        due_in_s, ended = await self._ledger.fetchrow(SQL["peek"])
+        due_in_s, ended, has_runs = await self._ledger.fetchrow(SQL["peek"])
+        if has_runs and time.monotonic() >= self._report_at_s:
+            self._report_at_s = time.monotonic() + INTERVAL_S
+            if await self._waiting.report():
+                self._noticed()
         due_in_s = math.inf if due_in_s is None else due_in_s
         if ended or due_in_s <= 0:
             return await self._advance_due()
@@ -95,11 +104,13 @@ class Scheduler:
         crashpoint(crashpoints.SCHEDULE_DUE)
         retries = [step for step in steps if step.run_at and step.before.retry_job]
         await asyncio.gather(*map(self._start_retry, retries))
+        has_skips = any(step.skips for step in steps)
+        waiting = await self._waiting.list_schedule_ids() if has_skips else set()
         async with self._ledger.connection() as connection, connection.transaction():
             steps, verdicts = await self._admit(connection, steps)
             rows = [_build_row(step, now) for step in steps]
             await connection.executemany(SQL["advance"], rows)
-            noticed = [await _write_reports(connection, step) for step in steps]
+            noticed = [await _write_reports(connection, step, waiting) for step in steps]
             crashpoint(crashpoints.SCHEDULE_WRITTEN)
         crashpoint(crashpoints.SCHEDULE_COMMITTED)
         unprompted.log_verdicts(verdicts)
@@ -114,7 +125,8 @@ class Scheduler:
         """A schedule that cannot be planned, as after its time zone is dropped, blocks no other."""
         steps = []
         for row in rows:
-            schedule, job = Schedule.of(row), {"running": row["running"]}
+            schedule = Schedule.of(row)
+            job = {"running": row["running"], "code": row["job_code"]}
             try:
                 limits = self._limits.schedules
                 step = plan_step(schedule, row["now"], limits, outcome=row["job_reason"], **job)
@@ -203,6 +215,7 @@ def _build_row(step: Step, now: datetime) -> tuple[Any, ...]:
     return (
         after.schedule_id, after.state, after.reason, after.next_at, wake_at, after.open_job_id,
         after.failures, after.last_reason, step.run_at, sum(skip.instants for skip in step.skips),
+        after.offline_job,
     )  # fmt: skip
 
 
@@ -210,13 +223,15 @@ def _pauses(step: Step) -> bool:
     return step.before.state != step.after.state == ScheduleState.PAUSED
 
 
-async def _write_reports(connection: Connection, step: Step) -> bool:
+async def _write_reports(connection: Connection, step: Step, waiting: set[str]) -> bool:
     """Store the step's skips and notices. Return whether there is a notice."""
     schedule, notices = step.after, []
     for skip in step.skips:
         span = skip.first_at, skip.last_at, skip.instants
         await connection.execute(SQL["add_skip"], schedule.schedule_id, *span, skip.reason)
         is_missed = skip.reason is SkipReason.MISSED
+        if not is_missed and (schedule.offline_job or schedule.schedule_id in waiting):
+            continue  # the wait has its own notice
         subject = f"missed {skip.first_at}" if is_missed else f"skipped {skip.first_at.date()}"
         is_restored = await restores.precedes_restore(skip.first_at, connection)
         notices.append((subject, texts.format_missed(schedule, skip, is_restored=is_restored)))

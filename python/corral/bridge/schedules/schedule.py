@@ -15,6 +15,8 @@ _SUCCESSES: Final = frozenset({Reason.ANSWERED, Reason.NOTHING_TO_REPORT})
 _NEUTRAL: Final = frozenset(
     {None, Reason.CANCELED, Reason.TASK_CANCELED, Reason.CALL_ABANDONED, *BUDGET_REASONS}
 )
+# An agent that is full or rejects our credentials is not offline.
+_REJECTION_CODES: Final = ("deadline", "a2a_http_401", "a2a_http_403")
 
 
 class Source(StrEnum):
@@ -75,6 +77,7 @@ class Schedule:
     paused_by: str | None = None
     event_id: str | None = None
     retry_job: str | None = None  # it repeats this job, and `prompt` is only a label
+    offline_job: str | None = None  # the run with which its agent's outage was reported
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Schedule":
@@ -113,12 +116,25 @@ class Step:
 
 
 def plan_step(
-    schedule: Schedule, now: datetime, limits: ScheduleLimits, *, running: bool, outcome: str | None
+    schedule: Schedule,
+    now: datetime,
+    limits: ScheduleLimits,
+    *,
+    running: bool,
+    outcome: str | None,
+    code: str | None = None,
 ) -> Step:
-    """Count the last run if it has ended with `outcome`, then divide up the due instants."""
+    """Count the last run if it ended with `outcome` and `code`, then divide up the due instants."""
     step = Step(schedule, schedule)
     if schedule.open_job_id and not running:
-        step.after = schedule = _count_outcome(schedule, outcome, limits)
+        if is_outage(schedule, outcome, code):
+            reporter = schedule.offline_job or schedule.open_job_id
+            schedule = replace(
+                schedule, open_job_id=None, last_reason=outcome, offline_job=reporter
+            )
+        else:
+            schedule = _count_outcome(schedule, outcome, limits)
+        step.after = schedule
     first_at = schedule.next_at
     if schedule.state != ScheduleState.ACTIVE or first_at is None or first_at > now:
         return step
@@ -143,10 +159,19 @@ def plan_step(
     return step
 
 
+def is_outage(schedule: Schedule, outcome: str | None, code: str | None) -> bool:
+    """Whether a run never started because its agent was offline. That is not a failure."""
+    if outcome == Reason.MESSAGE_TOO_OLD:
+        return schedule.offline_job is not None
+    return outcome == Reason.AGENT_UNREACHABLE and code not in _REJECTION_CODES
+
+
 def _count_outcome(schedule: Schedule, outcome: str | None, limits: ScheduleLimits) -> Schedule:
     """`outcome` is None if the job was purged before it was counted."""
     failures = 0 if outcome in _SUCCESSES else schedule.failures + (outcome not in _NEUTRAL)
     counted = replace(schedule, open_job_id=None, failures=failures, last_reason=outcome)
+    if outcome not in _NEUTRAL and outcome != Reason.TASK_UNREACHABLE:
+        counted = replace(counted, offline_job=None)
     if schedule.state != ScheduleState.ACTIVE:
         return counted
     if outcome == Reason.OWNER_WITHOUT_ACCESS:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
@@ -19,6 +20,7 @@ from corral.core.times.recurrence import FORMS
 
 LISTED_MAX: Final = 50
 EXCERPT_MAX_CHARS: Final = 80
+_AGENT_LEAD: Final = "Your schedule {} is due. Your reply is posted to the user."
 USAGE: Final = (
     f"Write `!schedule WHEN TEXT`. WHEN is like {FORMS}. A time zone such as Europe/Berlin may "
     "follow it, and a colon may end it. `!schedule quiet WHEN TEXT` posts only when there is "
@@ -32,8 +34,7 @@ def build_prompt(schedule: Schedule) -> str:
     """A person's text is sent as they wrote it. An agent's must not pass for a `!mode` command."""
     parts = [schedule.prompt or ""]
     if schedule.source == Source.AGENT:
-        lead = f"Your schedule {schedule.schedule_id} is due. Your reply is posted to the user."
-        parts.insert(0, lead)
+        parts.insert(0, _AGENT_LEAD.format(schedule.schedule_id))
     if schedule.quiet:
         parts.append(QUIET_INSTRUCTION)
     return "\n\n".join(parts)
@@ -47,8 +48,34 @@ def format_created(schedule: Schedule) -> str:
     lead = "It sends this text:"
     if schedule.source == Source.AGENT:
         lead = f"The agent made it for {_format_code(schedule.owner or '')}, with this text:"
-    fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", prompt))])
-    return f"{text} {lead}\n\n{fence}\n{prompt}\n{fence}"
+    return f"{text} {lead}\n\n{_format_block(prompt)}"
+
+
+def format_waiting(schedule: Schedule, cause: str, run_prompt: str) -> str:
+    """Say that a run waits. Its text comes from the run, because a reminder's own is erased."""
+    name = schedule.schedule_id
+    prompt = run_prompt.removeprefix(_AGENT_LEAD.format(name))
+    prompt = prompt.removesuffix(QUIET_INSTRUCTION).strip()
+    text = f"Schedule `{name}` is due. {cause} It is for:"
+    if schedule.source == Source.CONFIG:  # the room has never been shown its whole text
+        return f"{text} {format_excerpt(replace(schedule, prompt=prompt))}"
+    return f"{text}\n\n{_format_block(prompt)}"
+
+
+def explain_question(asker: str) -> str:
+    return (
+        f"It is waiting, because {_format_code(asker)} has not answered an agent's question here "
+        "yet. It runs when that request has ended."
+    )
+
+
+def explain_offline(schedule: Schedule) -> str:
+    if schedule.state != ScheduleState.ACTIVE:
+        return "Its agent is offline, so it waits. You get its reply, or a notice if it expires."
+    return (
+        "Its agent is offline. The schedule continues when the agent is back. Until then one run "
+        "waits, and runs that expire or are skipped get no further notice."
+    )
 
 
 def format_resumed(schedule: Schedule) -> str:
@@ -132,6 +159,11 @@ def format_timing(schedule: Schedule) -> str:
 def format_excerpt(schedule: Schedule) -> str:
     text = " ".join((schedule.prompt or "").split())
     return _format_code(text[:EXCERPT_MAX_CHARS] + "…" * (len(text) > EXCERPT_MAX_CHARS))
+
+
+def _format_block(text: str) -> str:
+    fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", text))])
+    return f"{fence}\n{text}\n{fence}"
 
 
 def _format_code(text: str) -> str:

@@ -157,17 +157,56 @@ UPDATE bridge_delegations SET excerpt = $2 WHERE job_id = $1;
 UPDATE bridge_room_notices SET body = $2 WHERE notice_id = $1;
 
 -- name: peek
--- Seconds until a schedule is due (NULL if none is), and whether a run has ended uncounted.
+-- Seconds until a schedule is due (NULL if none is), whether a run has ended uncounted, and whether
+-- any is uncounted.
 SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_at IS NOT NULL)
                           - statement_timestamp())::float8 AS due_in_s,
        (SELECT count(*) FROM bridge_schedules AS s
          WHERE open_job_id IS NOT NULL
            AND NOT EXISTS (SELECT FROM bridge_delegations
-                            WHERE job_id = s.open_job_id AND terminal_at IS NULL)) > 0 AS ended;
+                            WHERE job_id = s.open_job_id AND terminal_at IS NULL)) > 0 AS ended,
+       (SELECT min(open_job_id) FROM bridge_schedules) IS NOT NULL AS has_runs;
+
+-- name: waiting_runs
+-- Schedules whose run waits for its agent, is being retried, or is queued behind an open question.
+-- $1 whether order is per conversation.
+SELECT s.*, s.reported_instants = s.runs + s.skips AS is_reported, job.prompt AS run_prompt,
+       is_offline, asking.question, asking.sender AS asker, job.wait_cause, job.input_generation,
+       extract(epoch FROM statement_timestamp() - job.waiting_since)::float8 AS waited_s
+  FROM bridge_schedules AS s
+  JOIN bridge_delegations AS job ON job.job_id = s.open_job_id
+  LEFT JOIN LATERAL (
+      SELECT older.job_id || ' ' || older.input_generation AS question, older.sender
+        FROM bridge_delegations AS older
+       WHERE job.state = 'pending' AND older.state = 'awaiting_input'
+         AND coalesce(older.moved_to, older.room_id) = coalesce(job.moved_to, job.room_id)
+         AND older.seq < job.seq AND bridge_queues_behind(job, older)
+         AND (NOT $1::boolean OR (job.ghost, bridge_context_thread(job.context_key))
+                                 = (older.ghost, bridge_context_thread(older.context_key)))
+       ORDER BY older.seq LIMIT 1) AS asking ON true,
+       coalesce(job.wait_cause = 'offline', job.state = 'pending'
+                AND bridge_is_offline(coalesce(job.moved_to, job.room_id), job.ghost)) AS is_offline
+ WHERE job.terminal_at IS NULL AND job.state <> 'reply_pending'
+   AND (is_offline OR asking.question IS NOT NULL OR job.wait_cause IS NOT NULL OR job.failures > 0)
+ ORDER BY job.seq;
+
+-- name: report_wait
+-- $2 the generation that was read, $3 whether the notice is about an outage.
+UPDATE bridge_schedules
+   SET generation = generation + 1,
+       reported_instants = CASE WHEN $3 THEN reported_instants ELSE runs + skips END,
+       offline_job = CASE WHEN $3 THEN open_job_id ELSE offline_job END
+ WHERE schedule_id = $1 AND generation = $2
+RETURNING true;
+
+-- name: of_run
+SELECT s.*, d.reason AS job_reason, d.error_code AS job_code
+  FROM bridge_schedules AS s JOIN bridge_delegations AS d ON d.job_id = s.open_job_id
+ WHERE s.open_job_id = $1;
 
 -- name: due
 -- At most $1 schedules that are due, and at most $1 whose run has ended.
-SELECT s.*, statement_timestamp() AS now, d.reason AS job_reason,
+SELECT s.*, statement_timestamp() AS now, d.reason AS job_reason, d.error_code AS job_code,
        d.job_id IS NOT NULL AND d.terminal_at IS NULL AS running
   FROM bridge_schedules AS s LEFT JOIN bridge_delegations AS d ON d.job_id = s.open_job_id
  WHERE s.schedule_id = ANY (
@@ -188,11 +227,15 @@ SELECT schedule_id FROM bridge_schedules
 
 -- name: advance
 -- $2 state, $3 reason, $4 next instant, $5 time to look again, $6 open job, $7 failures, $8 last
--- outcome, $9 instant of a new run, $10 new skips
-UPDATE bridge_schedules
+-- outcome, $9 instant of a new run, $10 new skips, $11 the run that reported an outage.
+-- An outage is also over if the agent has answered anybody since the last run expired.
+UPDATE bridge_schedules AS s
    SET state = $2, reason = $3, next_at = $4, wake_at = $5, open_job_id = $6, failures = $7,
        last_reason = $8, last_run_at = coalesce($9, last_run_at),
        runs = runs + ($9::timestamptz IS NOT NULL)::integer, skips = skips + $10,
+       offline_job = CASE WHEN $9::timestamptz IS NULL OR $8 <> 'agent_unreachable'
+                            OR EXISTS (SELECT FROM bridge_failed_runs WHERE ghost = s.ghost)
+                          THEN $11 END,
        prompt = CASE WHEN $2 <> 'ended' THEN prompt END, generation = generation + 1,
        stopped_at = CASE WHEN $2 <> 'active' THEN coalesce(stopped_at, statement_timestamp()) END
  WHERE schedule_id = $1;

@@ -8,12 +8,13 @@ from functools import partial
 from typing import Final
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import Reason
+from corral.bridge.domain import Origin, Reason
 from corral.bridge.incoming import Attachment, unpack_attachments
 from corral.bridge.ledger import answers, restores
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
+from corral.bridge.schedules import runs
 from corral.bridge.worker.context import AuthBackoff, JobRun
 from corral.core.crashpoints import crashpoint
 
@@ -34,10 +35,8 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     job, homeserver = run.job, run.homeserver
     if problem := await homeserver.check_ownership(job.ghost):
         await run.postpone(OWNERSHIP_RETRY, problem)
-    if await _precedes_take_back(run):
-        return Reason.ACCOUNT_TAKEN_BACK
-    if job.expires and 0 < homeserver.rules.message_age_max_s < age_s:
-        return Reason.MESSAGE_TOO_OLD
+    if outdated := await _find_why_outdated(run, age_s):
+        return outdated
     room = await _read_joined_room(run, age_s)
     if room is None:
         return Reason.NOT_A_MEMBER
@@ -58,6 +57,18 @@ async def is_withheld(run: JobRun, job: Job) -> bool:
     if job.aside_to is None:
         return False
     return not await run.lease.read_with(partial(answers.was_approved, job))
+
+
+async def _find_why_outdated(run: JobRun, age_s: float) -> Reason | None:
+    job = run.job
+    if await _precedes_take_back(run):
+        return Reason.ACCOUNT_TAKEN_BACK
+    is_withdrawn = partial(runs.is_withdrawn, job.job_id)
+    if job.origin is Origin.SCHEDULE and await run.lease.read_with(is_withdrawn):
+        return Reason.CANCELED
+    if job.expires and 0 < run.homeserver.rules.message_age_max_s < age_s:
+        return Reason.MESSAGE_TOO_OLD
+    return None
 
 
 async def _precedes_take_back(run: JobRun) -> bool:

@@ -3,14 +3,16 @@
 import contextlib
 import dataclasses
 from collections.abc import Sequence
+from functools import partial
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import RETRYABLE, Reason, State
+from corral.bridge.domain import RETRYABLE, Origin, Reason, State
 from corral.bridge.ids import Stage
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.matrix.messages import CONTINUED, HOW_TO_RETRY, MUTED_SIGN, NOTICES, PURPOSE
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Content, Reader
+from corral.bridge.schedules import runs
 from corral.bridge.worker import cancellations, controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.readers import check_asker
@@ -72,7 +74,7 @@ async def _post_failure_notice(run: JobRun, error: Undeliverable) -> None:
 
 
 async def _post_result(run: JobRun) -> None:
-    if run.job.reason is Reason.NOTHING_TO_REPORT and not run.job.placeholder:
+    if not run.job.placeholder and await _is_silent(run):
         return
     if run.job.placeholder and run.job.primary_event_id is None:
         # The placeholder was possibly sent. Resending returns its event id, or creates it.
@@ -103,6 +105,14 @@ async def _post_result(run: JobRun) -> None:
         await run.lease.replace_result(Reason.REPLY_UNDELIVERABLE, refusal)
     elif is_success and reader in {Reader.NO_DEVICE, Reader.NO_ENCRYPTION}:
         await run.lease.replace_result(Reason.REPLY_UNREADABLE, "asker_has_no_device")
+
+
+async def _is_silent(run: JobRun) -> bool:
+    """Whether the result would tell the room nothing new."""
+    job = run.job
+    if job.origin is Origin.SCHEDULE and job.intended is not State.DELIVERED:
+        return await run.lease.read_with(partial(runs.is_outage_reported, job.job_id))
+    return job.reason is Reason.NOTHING_TO_REPORT
 
 
 def _mark_continued(content: Content, following: int) -> Content:

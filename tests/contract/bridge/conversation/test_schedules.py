@@ -1,16 +1,25 @@
 """Schedules as a person sees them, with SIGKILL at each of their crash points."""
 
+import json
+import socket
+
 import pytest
 
 from corral.bridge import crashpoints
 from corral.core.crashpoints import registered
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
+from corral.local.servers.ports import LOOPBACK
 from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE
 from tests.harness.bridge.nio_person import ok, shown
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
-POINTS = sorted(point for point in registered() if point.startswith("schedules."))
+POINTS = sorted(point for point in registered() if point.startswith("schedules.run."))
+WAIT_POINTS = [
+    crashpoints.RUN_WAIT_WRITTEN,
+    crashpoints.RUN_WAIT_COMMITTED,
+    crashpoints.ROOM_NOTICE_SENT,
+]
 
 
 async def make_due(bridge, room_id, seconds_ago):
@@ -62,6 +71,54 @@ async def test_an_agents_request_makes_one_schedule_across_a_kill(bridge, alice,
     assert sum("Stretch." in text for text in texts) == 1
     query = "SELECT count(*) FROM bridge_schedules WHERE room_id = $1"
     assert await bridge.sql.fetchval(query, direct) == 1
+
+
+@pytest.mark.parametrize("point", WAIT_POINTS)
+async def test_a_reminder_behind_a_question_notifies_once_across_a_kill(
+    bridge, alice, direct, point
+):
+    await bridge.settled(await alice.say(direct, "!schedule in 9d stretch"))
+    await alice.say(direct, "ask Which?")
+    await alice.sees(direct, ECHO, "Which?")
+    kills = bridge.killed.kills().count(point)
+    await bridge.killed.arm(point)
+    await make_due(bridge, direct, 0)
+    notice = await alice.sees(direct, ECHO, "has not answered")
+    assert notice["content"]["m.mentions"] == {"user_ids": [alice.user_id]}
+    assert "stretch" in notice["content"]["body"]
+    await bridge.settled(await alice.say(direct, "blue"))
+    await alice.sync(0)
+    assert bridge.killed.kills().count(point) == kills + 1
+    assert sum("is due" in shown(event)["body"] for event in alice.messages(direct, ECHO)) == 1
+    assert bridge.prompts() == ["ask Which?", "blue", "stretch"]
+
+
+@pytest.mark.parametrize("point", WAIT_POINTS)
+async def test_an_offline_agents_schedule_notifies_once_across_a_kill(bridge, alice, direct, point):
+    asked = await alice.say(direct, "!schedule every 9d news")
+    await bridge.settled(asked)
+    agents = json.loads(bridge.stack.config_file.read_text())["agents"]
+    kills = bridge.killed.kills().count(point)
+    with socket.socket() as closed:
+        closed.bind((LOOPBACK, 0))
+        offline = agents["echo"] | {"url": f"http://{LOOPBACK}:{closed.getsockname()[1]}/"}
+        try:
+            async with bridge.bridge_down(agents=agents | {"echo": offline}):
+                pass
+            await bridge.killed.arm(point)
+            await make_due(bridge, direct, 600)
+            await alice.sees(direct, ECHO, "Its agent is offline")
+            await bridge.until("SELECT count(*) = count(done_at) FROM bridge_room_notices")
+            await make_due(bridge, direct, 0)
+            await bridge.until("SELECT skips FROM bridge_schedules WHERE room_id = $1", direct)
+        finally:
+            async with bridge.bridge_down(agents=agents):
+                pass
+    await bridge.settled(asked)
+    await alice.sync(0)
+    assert bridge.killed.kills().count(point) == kills + 1
+    assert sum(" for:" in shown(event)["body"] for event in alice.messages(direct, ECHO)) == 1
+    assert bridge.prompts() == ["news"]
 
 
 async def test_the_owner_gets_a_scheduled_question_and_loses_access_by_leaving(

@@ -1,0 +1,21 @@
+"""What a run's worker needs to know from its schedule."""
+
+from corral.bridge.connection import Connection
+from corral.bridge.schedules.schedule import Schedule, ScheduleState, StopReason, is_outage
+from corral.bridge.schedules.store import SQL
+
+
+async def is_withdrawn(job_id: str, connection: Connection) -> bool:
+    """Whether the run's schedule was removed while the run waited."""
+    row = await connection.fetchrow(SQL["of_run"], job_id)
+    if row is None or row["state"] != ScheduleState.ENDED:
+        return False
+    return bool(row["reason"] != StopReason.FINISHED)
+
+
+async def is_outage_reported(job_id: str, connection: Connection) -> bool:
+    """Whether the run has expired in an outage that its owner knows of, and more runs follow."""
+    row = await connection.fetchrow(SQL["of_run"], job_id)
+    if row is None or row["state"] != ScheduleState.ACTIVE or not row["offline_job"]:
+        return False
+    return is_outage(Schedule.of(row), row["job_reason"], row["job_code"])
