@@ -102,7 +102,8 @@ def test_tools_run_read_only_and_the_tokens_beside_them_stay_hidden(home, capsys
     start(home, "--sandbox --sandbox-tools -- cat")
     printed = capsys.readouterr().err
     assert f"read-only in {home}/.rustup: toolchains" in printed
-    assert "deploy seems to hold a secret" in printed
+    assert "deploy may hold a secret" in printed
+    assert "mise/config.toml may hold a secret" in printed
     assert not read_warnings(home)
     secrets = [str(home / name) for name in (*SECRETS, ".local/bin/deploy")]
     script = f'{"; ".join(names)}; grep -l marker "$@"; test -w {home}/.local/bin/uv && echo writes'

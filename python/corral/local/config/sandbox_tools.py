@@ -40,6 +40,4 @@ def _describe_tools(tools: Tools) -> Iterator[str]:
     for name, value in tools.variables.items():
         yield f"  variable {name}={value}"
     for path in tools.withheld:
-        yield f"  not shown: {path} seems to hold a secret; if not, add it to sandbox_readable"
-    if "MISE_DATA_DIR" in tools.variables:
-        yield "  not shown: mise's config.toml, which has its default versions and maybe secrets"
+        yield f"  not shown: {path} may hold a secret; if not, add it to sandbox_readable"

@@ -31,7 +31,7 @@ class Tools:
     names: list[str] = field(default_factory=list)
     paths: list[Path] = field(default_factory=list)
     variables: dict[str, str] = field(default_factory=dict)
-    withheld: list[Path] = field(default_factory=list)  # scripts that seem to hold a secret
+    withheld: list[Path] = field(default_factory=list)  # files that may hold a secret
 
 
 def list_programs(search_path: str, excluded: Sequence[Path]) -> list[Path]:
@@ -111,6 +111,9 @@ def _add_managers(tools: Tools, folders: Sequence[Path], excluded: Sequence[Path
                 tools.paths += Path.home().glob(".tool-versions")
             if manager.is_passed:
                 tools.variables[manager.variable] = str(root)
+            if manager.program == "mise" and (config := installations.find_mise_config()).exists():
+                tools.variables[installations.MISE_CONFIG] = str(config)
+                tools.withheld.append(config)
 
 
 def _list_needs(program: Path, excluded: Sequence[Path]) -> Iterator[Path]:

@@ -43,9 +43,8 @@ class Manager:
         return Path.home() / self.default
 
 
-USER_SITE: Final = Manager("python3", "PYTHONUSERBASE", ".local", ("lib/python3*/site-packages",))
 MANAGERS: Final = (
-    USER_SITE,
+    Manager("python3", "PYTHONUSERBASE", ".local", ("lib/python3*/site-packages",)),
     Manager("uv", "UV_PYTHON_INSTALL_DIR", ".local/share/uv/python", ("*py*-*-linux-*",)),
     Manager("rustup", "RUSTUP_HOME", ".rustup", ("toolchains", "settings.toml")),
     Manager("pyenv", "PYENV_ROOT", ".pyenv", _ENV_PARTS),
@@ -54,7 +53,14 @@ MANAGERS: Final = (
     Manager("mise", "MISE_DATA_DIR", ".local/share/mise", (*_SHIM_PARTS, "installs", "migrations")),
     Manager("pnpm", "PNPM_HOME", ".local/share/pnpm", _PNPM_PARTS, is_passed=False),
 )
-VARIABLES: Final = tuple(manager.variable for manager in MANAGERS if manager.is_passed)
+MISE_CONFIG: Final = "MISE_GLOBAL_CONFIG_FILE"
+VARIABLES: Final = (*(manager.variable for manager in MANAGERS if manager.is_passed), MISE_CONFIG)
+
+
+def find_mise_config() -> Path:
+    """Return the file with mise's default versions. Its `[env]` table can hold secrets."""
+    folder = Path(os.environ.get("XDG_CONFIG_HOME") or ".config")
+    return Path.home() / (os.environ.get(MISE_CONFIG) or folder / "mise/config.toml")
 
 
 def list_parts(root: Path, patterns: Iterable[str]) -> list[Path]:

@@ -92,7 +92,8 @@ def _check_tools(plan: SandboxPlan, layout: Layout, search_path: str) -> Iterato
             names.append(program.name)
     if names:
         hint = (
-            "to show them read-only, add --sandbox-tools to `corral up` or `corral service install`"
+            "to show them read-only, add --sandbox-tools to `corral up` or `corral service "
+            "install`; a further agent needs a copy of sandbox_tools and sandbox_variables"
         )
         yield f"the sandbox hides these tools on PATH: {format_names(names)}", hint
 
