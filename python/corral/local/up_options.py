@@ -13,6 +13,7 @@ from corral.local.config.edited import check_edited
 from corral.local.config.file import ConfigFile, configure
 from corral.local.config.toml_text import Tables
 from corral.local.lookup import Purpose, find_deployment, find_service
+from corral.local.own_path import list_writable
 from corral.local.stack import location, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.bridge import A2A_NAME
@@ -57,7 +58,9 @@ def parse(
     _check_bridge_flags(parser, given)
     if given.account and given.a2a and flags.names_program(given, command):
         parser.error("--account is for one agent; give each its own account in corral.toml")
-    given.configuration = configure(given, command, file, amends=_amends(given, file, purpose))
+    amends = _amends(given, file, purpose)
+    writable = list_writable([given.dir]) if given.sandbox_tools else []
+    given.configuration = configure(given, command, file, amends=amends, writable=writable)
     named = A2A_NAME if given.a2a else AGENT_NAME if flags.names_program(given, command) else ""
     given.consents = accounts.list_consents(given, given.configuration.description.accounts, named)
     _check_take_over(parser, given)

@@ -53,6 +53,7 @@ def home(tmp_path, monkeypatch):
         (tmp_path / name).mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "work")
     variables = {"HOME": str(tmp_path), "PATH": f"{tmp_path}/.local/bin:/usr/bin:/bin"}
+    variables["XDG_STATE_HOME"] = f"{tmp_path}/.local/state"
     with patch.dict("os.environ", variables, clear=True):
         yield tmp_path
 
@@ -135,6 +136,15 @@ def test_an_agent_cannot_choose_what_the_flag_shows(home):
     assert not start(home, line).description.agents["scout"].sandbox_tools
     prepend_path(home / "private")
     assert start(home, line).description.agents["scout"].sandbox_tools == [f"{home}/private/script"]
+
+
+def test_another_deployments_agent_cannot_choose_it_either(home):
+    write_script(home / ".local/bin/script")
+    line = "--sandbox --sandbox-tools -- cat"
+    assert start(home, line).description.agents["scout"].sandbox_tools
+    (other := home / ".local/state/corral/other/up").mkdir(parents=True)
+    start(other.parent, "--sandbox --sandbox-writable=~/.local/bin -- cat")
+    assert not start(home, line).description.agents["scout"].sandbox_tools
 
 
 def test_an_executable_env_file_on_the_path_stays_hidden(home):

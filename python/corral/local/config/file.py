@@ -183,11 +183,17 @@ class Configuration:
 
 
 def configure(
-    given: argparse.Namespace, command: Sequence[str], file: ConfigFile, *, amends: bool = False
+    given: argparse.Namespace,
+    command: Sequence[str],
+    file: ConfigFile,
+    *,
+    amends: bool = False,
+    writable: Sequence[Path] = (),
 ) -> Configuration:
     """Apply the command line to the file. Raises `ConfigError` or `UsageError`.
 
     `amends` says that the result takes the place of saved settings, of which none may be lost.
+    `writable` is what existing sandboxes can write, where `--sandbox-tools` must not look.
     """
     tables = copy.deepcopy(file.tables)
     program = flags.read_program(given, command)
@@ -196,7 +202,7 @@ def configure(
         tables.setdefault("agents", {})[name] = table
     if getattr(given, "sandbox_tools", False):
         local = description.read_local_agents(tables, file.path.parent, given.dir)
-        sandbox_tools.add_tools(table, local.values(), given.dir)
+        sandbox_tools.add_tools(table, local.values(), [given.dir, *writable])
     if getattr(given, "sandbox", None):
         for other, table in tables["agents"].items():
             if not table.get("sandbox"):

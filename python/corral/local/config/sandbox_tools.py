@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from corral.core.text import printable
-from corral.local import own_path
 from corral.local.config import sandboxes
 from corral.local.config.toml_text import Tables
 from corral.local.stack import location
@@ -15,10 +14,9 @@ from corral.local.tools.discovery import Tools, find_tools
 from corral.local.tools.visibility import format_names
 
 
-def add_tools(table: Tables, agents: Iterable[OwnAgent], directory: Path) -> None:
-    """Replace the table's tools with those on this process's PATH."""
-    excluded = [directory, location.find_state_folder(), *own_path.list_writable([directory])]
-    excluded += sandboxes.list_writable(agents)
+def add_tools(table: Tables, agents: Iterable[OwnAgent], untrusted: Iterable[Path]) -> None:
+    """Replace the table's tools with those on this process's PATH, outside `untrusted`."""
+    excluded = [*untrusted, location.find_state_folder(), *sandboxes.list_writable(agents)]
     real = [Path(os.path.realpath(path)) for path in excluded]
     tools = find_tools(os.environ.get("PATH", os.defpath), real)
     table["sandbox_tools"] = [str(path) for path in tools.paths]
