@@ -22,19 +22,11 @@ in
       tokenFile = secret "gateway-bridge";
       # The gateway deduplicates messages, so a lost call can be retried.
       idempotent = true;
-      # Longer than the turn timeout, which the rooms' host cannot see.
-      task_timeout_s = 660;
     };
 
     settings = {
       # Synapse uses SQLite, which the agents' host cannot detect.
       txn_conflict = "epoch";
-      # Retry for about ten minutes, so that mentions survive a reboot of the agents' host.
-      request_timeout_s = 20;
-      attempts_max = 25;
-      # A booting host accepts connections before its gateway responds. Retry such a call for this
-      # long before reporting an unknown outcome.
-      reconcile_timeout_s = 600;
     };
   };
 }

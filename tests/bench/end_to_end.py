@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from corral.bridge.matrix.messages import PARTIAL
 from corral.core.errors import CorralError, UnavailableError
 from corral.demo.checker.ledger import copy_ledger
 from corral.demo.deployment import Deployment
@@ -220,7 +221,7 @@ async def together(way: Way, count: int) -> dict[str, float]:
         now_ms = time.time() * 1000
         for event in (one for room in way.person.timeline.values() for one in room):
             asked = replies_to(event)
-            if asked in sent:
+            if asked in sent and PARTIAL not in event["content"]:
                 waits.setdefault(asked, now_ms - sent[asked])
     took_s = time.monotonic() - began
     return {"per_s": count / took_s, "seconds": took_s, **percentiles(list(waits.values()))}

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from corral.bridge.matrix.messages import PARTIAL
 from corral.local.servers.matrix_client import Person, shown
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.wait import at
@@ -150,7 +151,7 @@ async def _answers(person: Person, user: str, rooms: list[str], texts: list[str]
                     (room_id, shown(event))
                     for room_id in rooms
                     for event in person.timeline.get(room_id, [])
-                    if event["sender"] == user
+                    if event["sender"] == user and PARTIAL not in event["content"]
                 }
         await asking
     finally:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote
 
+from corral.bridge.matrix.messages import PARTIAL
 from corral.local.say import ROOM_ALIAS, label
 from corral.local.servers.matrix_client import Person, replies_to, shown
 from corral.local.servers.wait import until, until_async
@@ -157,6 +158,6 @@ async def visible_replies(person, room_id):
             event
         )
     for event in events:
-        if replies_to(event) and label(event) == "reply":
+        if replies_to(event) and label(event) == "reply" and PARTIAL not in event["content"]:
             replies.setdefault(texts[replies_to(event)], []).append(texts[event["event_id"]])
     return replies

@@ -49,7 +49,7 @@ TEXTS = (
     "reply {n}", "reply {n}", "task 0.05 {n}", "task 0.4 {n}", "task 0.8 {n}", "artifacts 1 {n}",
     "down 1 {n}", "fail", "progress 0.6 {n}", "ask {n}", "slow 0.3 {n}", "quiz 2 {n}",
     "stream 0.6 {n}", "show {n}", INTERRUPTED, *CANCELLED,
-    "offline 6 {n}", "cut 7 {n}", "queued 32 {n}", "huge",
+    "offline 6 {n}", "cut 7 {n}", "queued 24 {n}", "huge",
 )  # fmt: skip
 FAULTS = ("one", "two", "both", "postgres", "pause")
 FAULT_WEIGHTS = (30, 30, 15, 15, 10)

@@ -10,6 +10,7 @@ from corral.bridge import crashpoints, domain, ports
 from corral.bridge.a2a.errors import TIMEOUT_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason, State
 from corral.bridge.ledger.jobs import Clocks
+from corral.bridge.wait_causes import Cause
 from corral.bridge.worker import controls, preflight, questions, send_event, submit, waits
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.progress import Progress
@@ -101,12 +102,15 @@ async def _follow_wait(run: JobRun, view: ports.TaskView, clocks: Clocks) -> Non
     limit_s = (await read_timeouts(run)).queue_s if view.wait and is_due else None
     if view.wait is None or limit_s is None:
         await waits.end_wait(run)
+        if view.state not in ports.TASK_ENDED:
+            await Progress(run).show_wait()
         return
     if run.job.poll_failures:
         await run.lease.record_poll()
     is_stuck = view.wait is Wait.DELIVERY and age_s >= UNPUBLISHED_AFTER_S
     await waits.record_wait(run, view.wait, limit_s, "task_not_started" if is_stuck else None)
     if clocks.waited_s < limit_s + BACKSTOP_S:
+        await Progress(run).show_wait()
         await waits.release_job(run)
     await submit.abandon_task(run, Reason.TASK_TIMEOUT, code="wait_timeout")
 
@@ -185,6 +189,8 @@ async def _handle_failed_poll(
     outage = waits.find_outage(response)
     if not outage:
         await waits.end_wait(run)
+    elif run.job.wait_cause == Cause.OFFLINE:
+        await Progress(run).show_wait()
     if outage and await waits.wait_for_return(run, outage):
         is_late = waits.has_own_deadline(run) and await _has_timed_out(run)
         reason = Reason.TASK_TIMEOUT if is_late else Reason.TASK_UNREACHABLE

@@ -11,7 +11,7 @@ import contextlib
 import math
 from typing import Final
 
-from corral.bridge import crashpoints
+from corral.bridge import crashpoints, wait_causes
 from corral.bridge.a2a import content
 from corral.bridge.ids import Stage
 from corral.bridge.matrix import resend
@@ -58,6 +58,18 @@ class Progress:
         elif await self._is_message_due(age_s):
             interval_s = min(age_s * INTERVAL_SHARE, MESSAGE_INTERVAL_MAX_S)
             await self._update(f"{PLACEHOLDER}\n\n{step}".strip(), interval_s)
+
+    async def show_wait(self) -> None:
+        """Edit a message that claims work into the job's wait, and back when that has ended."""
+        run = self._run
+        job = run.job
+        text = wait_causes.TEXTS.get(job.wait_cause or "")
+        shown = job.step if job.step in wait_causes.TEXTS.values() else None
+        is_editable = _find_edited(run) and run.policy.partial_output_interval_s
+        if text == shown or not is_editable or not run.homeserver.has_spare_rate(job.ghost):
+            return
+        await self._update(text or PLACEHOLDER, 0.0)
+        await run.lease.record_step(text)
 
     async def _is_message_due(self, age_s: float) -> bool:
         """`age_s` starts again with each answer, but the minute does not."""

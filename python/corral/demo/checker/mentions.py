@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.bridge.domain import Reason, State
-from corral.bridge.matrix.messages import PLACEHOLDER
+from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
 from corral.demo.checker.evidence import Effect, TurnRow, sha
 from corral.demo.checker.rules import TERMINAL, Report, Violation
 from corral.demo.checker.timings import Hop, Message
@@ -356,7 +356,7 @@ def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Reply
     for event in ours:
         relation = event["content"].get("m.relates_to", {})
         reply_to = replies_to(event)
-        if not reply_to or relation.get("rel_type") == "m.replace":
+        if not reply_to or relation.get("rel_type") == "m.replace" or PARTIAL in event["content"]:
             continue
         last = edits.get(event["event_id"], event)
         text = shown(last)
@@ -366,13 +366,14 @@ def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Reply
             room_id=event.get("room_id", ""),
             text=text,
             at_ms=last["origin_server_ts"],
-            final=text != PLACEHOLDER,
+            final=text != PLACEHOLDER and PARTIAL not in last["content"],
         )
 
 
 def collect_scheduled(events: Sequence[Mapping[str, Any]]) -> list[str]:
     """Collect the replies and notices of scheduled runs. An edit replaces only a placeholder."""
-    texts = [shown(event) for event in events if event["type"] == ROOM_KIND]
+    messages = [event for event in events if event["type"] == ROOM_KIND]
+    texts = [shown(event) for event in messages if PARTIAL not in event["content"]]
     return [text for text in texts if SCHEDULED.match(text) and not text.endswith("…")]
 
 

@@ -11,7 +11,7 @@ import aiohttp
 
 from corral.bridge import ids
 from corral.bridge.ids import Stage
-from corral.bridge.matrix.messages import OUR_ID, PLACEHOLDER
+from corral.bridge.matrix.messages import OUR_ID, PARTIAL, PLACEHOLDER
 from corral.bridge.webhooks.deliveries import load_hook
 from corral.demo.checker.mentions import Delivery
 from corral.demo.plan import SECRET_WORD
@@ -61,7 +61,11 @@ class Sender:
 
     def collect(self, events: Sequence[Mapping[str, Any]]) -> list[Delivery]:
         """Return each delivery with the final texts that the room has for it."""
-        finals = [event for event in events if not shown(event).endswith(PLACEHOLDER)]
+        finals = [
+            event
+            for event in events
+            if PARTIAL not in event["content"] and not shown(event).endswith(PLACEHOLDER)
+        ]
         deliveries = []
         for job_id, prompt in self._prompts.items():
             ours = {

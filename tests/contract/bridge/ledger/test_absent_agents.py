@@ -223,6 +223,16 @@ async def test_a_stored_reply_is_fetched_on_return(chat, link, card):
     assert len(chat.prompts) == 1
 
 
+async def test_the_placeholder_claims_no_work_during_an_outage(chat, link):
+    await chat.start(**FAST, placeholder_after_s=0)
+    await start_task(chat)
+    link.is_cut = True
+    await chat.wait_for_post("* Waiting: the agent is offline.")
+    link.is_cut = False
+    await chat.wait_for_post(f"* {PLACEHOLDER}")
+    assert len(chat.find_posts("m.new_content")) == 2
+
+
 async def test_a_silent_agent_is_announced_before_the_request_times_out(chat, monkeypatch):
     monkeypatch.setattr(waits, "SILENT_AFTER_S", 0.05)
     responds = asyncio.Event()
