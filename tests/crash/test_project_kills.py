@@ -5,11 +5,11 @@ import shutil
 import pytest
 
 from corral.local.stack.cowboy import RUNNER
-from tests.contract.agents import Chat, create_repository, house_with, lines, scripted
+from tests.contract.agents import Chat, create_repository, git, house_with, lines, scripted
 from tests.crash.test_acp_kills import assert_one_reply_each, in_turn
 from tests.harness.agents.lab import write_script
 from tests.harness.armed import alive
-from tests.harness.inbound.boundaries import HANDED_OVER, PROJECTS
+from tests.harness.inbound.boundaries import FETCHED, HANDED_OVER, PROJECTS
 
 INSPECT = "sh cat report.md; git status --porcelain; ls -A .. | grep -c 'shop\\|temporary'"
 
@@ -26,6 +26,28 @@ async def test_the_runner_dies_at_every_point(tmp_path):
         assert (await chat.say(INSPECT)).content == b"whole\n1"
         assert sorted(house.kills()) == sorted(PROJECTS)
         await assert_one_reply_each(house)
+
+
+async def test_the_runner_dies_after_the_fetch_and_after_the_copy(tmp_path):
+    source = tmp_path / "shop"
+    create_repository(tmp_path / "remote", report="old\n")
+    git(tmp_path, "clone", "remote", "shop")
+    create_repository(tmp_path / "remote", report="merged\n")
+    (source / ".git/info/exclude").write_text(".env")
+    (source / ".env").write_text("TOKEN=hunter2hunter2")
+    before = git(source, "for-each-ref")
+    projects = {"shop": {"path": str(source), "copy_ignored": [".env"]}}
+    runner = scripted(tmp_path, projects=projects, default_project="shop")
+    points = [FETCHED, "runner.acp.cloned"]
+    async with house_with(runner, {RUNNER: in_turn(points)}) as house:
+        await house.start()
+        chat = Chat(house)
+        for _ in points:
+            assert (await chat.say("hello")).outcome == "interrupted"
+        assert (await chat.say(f"{INSPECT}; cat .env")).content.endswith(b"merged\n1\n[redacted]")
+        assert sorted(house.kills()) == sorted(points)
+        await assert_one_reply_each(house)
+    assert git(source, "for-each-ref") == before
 
 
 async def test_the_runner_dies_during_a_hand_over(tmp_path):

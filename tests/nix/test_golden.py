@@ -148,7 +148,7 @@ FULL = """{
         transcriber = [ ]; transcriber_variables = [ "K" ];
         transcriber_timeout_s = 9; audio_max_s = 9;
         projects.p = { path = "/srv/p"; checkout = "shared"; }; default_project = "p";
-        projects.q = { path = "/srv/q"; base_branch = "origin/main"; };
+        projects.q = { path = "/srv/q"; base_branch = "origin/main"; copy_ignored = [ ".env" ]; };
         linked_files = "offer"; mcp_servers.m = { command = "m"; env_files.T = "token"; };
       };
       g.runner = {

@@ -85,6 +85,13 @@ def _absolute_path(value: str) -> str:
     return value
 
 
+def _inner_path(value: str) -> str:
+    path = Path(value)
+    if path.is_absolute() or not path.parts or {"..", ".git", "~"} & {*path.parts}:
+        raise ValueError("must be a relative path inside the repository, such as .env")
+    return value
+
+
 def _command(value: tuple[str, ...]) -> tuple[str, ...]:
     if value and re.match(_PROGRAM_PATTERN, value[0]) is None:
         raise KeyPathError(("0",), "must be an absolute path, or a name to look up in PATH")
@@ -223,13 +230,20 @@ class Project(_Model):
     base_branch: Text = Field(
         default="",
         description="Where clones start, such as `main` or `origin/main`; empty for the "
-        "repository's current commit.",
+        "repository's current branch.",
+    )
+    copy_ignored: tuple[Annotated[Text, AfterValidator(_inner_path)], ...] = Field(
+        default=(),
+        max_length=100,
+        description="Ignored files that each new clone gets, such as `.env`: paths or globs, "
+        "relative to `path`. The agent can read them.",
     )
 
     @model_validator(mode="after")
-    def _check_base_branch(self) -> Self:
-        if self.base_branch and self.checkout == "shared":
-            raise KeyPathError(("base_branch",), 'needs checkout = "clone"')
+    def _check_clone_settings(self) -> Self:
+        for key in ("base_branch", "copy_ignored"):
+            if getattr(self, key) and self.checkout == "shared":
+                raise KeyPathError((key,), 'needs checkout = "clone"')
         return self
 
 

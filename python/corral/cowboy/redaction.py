@@ -42,6 +42,9 @@ _NAME_PAIR = re.compile(
 _URL_PART = re.compile(r"[^/@?&=\s]+")
 # In headers, connection strings and queries.
 _PAIR = re.compile(r"(?<![\w-])([\w-]++)(?:=|: *)(?!//)(?:Bearer |Basic )?([^\s;&,]+)")
+_ASSIGNMENT = re.compile(
+    r"""(?:export\s+)?["']?([\w.-]+)["']?\s*[=:]\s*(?:"(.*)"|'(.*)'|(.*?)(?:\s#|\Z))"""
+)
 _VARIABLE_NAME = re.compile(r"[A-Z]+(_[A-Z]+)+")  # as in Codex's `env_key`
 
 
@@ -80,6 +83,12 @@ class Secrets:
                 text = _read_file(path)
                 self._public.update(_find_public(text))
                 self._add(_find_in_value("secret", text))
+
+    def add_private_texts(self, texts: Iterable[str]) -> None:
+        """Add files such as `.env`, which mix secrets with ordinary words such as `localhost`."""
+        self._add(
+            secret for text in texts for secret in {*_find_in_text(text)} - {*_find_public(text)}
+        )
 
     def is_in_file(self, item: Attachment) -> bool:
         return item.kind == "base64" and any(value in item.body for value in self._values)
@@ -167,6 +176,21 @@ def _find_in_value(name: str, value: str) -> Iterator[str]:
         yield from _split_secret(value)
 
 
+def _find_in_text(text: str) -> Iterator[str]:
+    yield text.strip()
+    if text.lstrip().startswith("{"):
+        yield from _find_in_value("", text)
+    for key in re.findall(r"PRIVATE KEY-----([^-]+)", text):
+        yield from key.replace("\\n", "\n").split()
+    for line in map(str.strip, text.splitlines()):
+        yield from _find_in_value("", line)
+        if match := _ASSIGNMENT.match(line):
+            value = match[2] or match[3] or match[4] or ""
+            yield from _find_in_value(match[1], value)
+            if value and match[1].isupper():
+                yield line
+
+
 def _names_variable(name: str, value: str) -> bool:
     return "env" in name.lower() and bool(_VARIABLE_NAME.fullmatch(value))
 
@@ -187,7 +211,10 @@ def _read_file(path: Path) -> str:
     status = path.stat()
     if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_MAX_BYTES:
         return ""
-    data = path.read_bytes()
+    return decode_file(path.read_bytes())
+
+
+def decode_file(data: bytes) -> str:
     encoding = "utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"
     return data.decode(encoding, errors="replace")
 

@@ -100,6 +100,7 @@ ACP = (
 )
 # The points of choosing a project; see tests/crash/test_project_kills.py.
 PROJECTS = ("runner.acp.cloning", "runner.acp.cloned", "runner.acp.project.chosen")
+FETCHED = "runner.acp.fetched"
 HANDED_OVER = "runner.acp.handed_over"
 UPLOADING = "runner.acp.uploading"
 # The points of transcription; see tests/contract/cowboy/test_voice.py.
@@ -115,7 +116,9 @@ LATE = (
     "cowboy.late.committed",
     "cowboy.post.received",
 )
-ELSEWHERE = frozenset((*LIVE_SESSION, *ACP, *PROJECTS, HANDED_OVER, UPLOADING, *VOICE, *LATE))
+ELSEWHERE = frozenset(
+    (*LIVE_SESSION, *ACP, *PROJECTS, FETCHED, HANDED_OVER, UPLOADING, *VOICE, *LATE)
+)
 
 
 def owner(point: str) -> str:

@@ -103,7 +103,7 @@ class AcpPlan:
     background_timeout_s: float = 14_400
     background_max: int = 2
     schedule_tool: bool = False
-    projects: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    projects: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     default_project: str | None = None
     checkouts_max: int = 20
     shared_memory: bool | None = None

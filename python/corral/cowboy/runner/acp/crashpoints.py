@@ -10,6 +10,7 @@ APPROVED = register("runner.acp.approved", "an approved call is stored; the agen
 PROMPT_ENDED = register("runner.acp.prompt.ended", "the agent has finished; no result is held")
 CHOSEN = register("runner.acp.chosen", "a model or mode is stored; no result is held")
 CLONING = register("runner.acp.cloning", "a clone has its temporary name, and no branch yet")
+FETCHED = register("runner.acp.fetched", "a branch is fetched; the clone has its temporary name")
 CLONED = register("runner.acp.cloned", "the checkout is complete; the choice is not stored")
 HANDED_OVER = register("runner.acp.handed_over", "a clone has a new holder, who was not told")
 PROJECT_CHOSEN = register("runner.acp.project.chosen", "a project is stored; no result is held")

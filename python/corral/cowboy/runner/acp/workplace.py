@@ -12,6 +12,7 @@ from corral.cowboy.runner.acp.questions import unanswered
 from corral.cowboy.runner.acp.uploads import Uploads
 from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
+from corral.cowboy.runner.acp.workspaces.manifests import Manifest, read_manifest
 from corral.cowboy.runner.acp.workspaces.projects import DESCRIPTION_RECORD, Location, Projects
 from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
@@ -21,10 +22,25 @@ from corral.cowboy.runner.protocol import PrepareRequest
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
 from corral.cowboy.vendors.registry import VENDORS
 
-_KEPT = "This conversation keeps the previous one's clone of {project}, which has {work}."
+_KEPT = (
+    "This conversation keeps the previous one's clone of {project}, which has {work}. "
+    "Nothing was fetched."
+)
 _KEPT_FOR_AGENT = (
     "Note from the chat system: your working directory is the previous conversation's clone, "
-    "which has {work}. Do not discard that work unless the user asks you to."
+    "which has {work}. Do not discard that work unless the user asks you to. "
+    "The clone may lack what was merged since."
+)
+_CLONE_FOR_AGENT = (
+    "Note from the chat system: your working directory is a separate clone of the user's "
+    "repository. This was its state when it was made. {note}"
+)
+_SANDBOX_FOR_AGENT = (
+    "Note from the chat system: you run in a sandbox, with network access. You can write your "
+    "working directory, a private home and a private /tmp. The user's home, with its tools, logins "
+    "and SSH keys, is hidden, except for paths that the operator has added. If something that you "
+    "need is missing or read-only, name it: the operator can add it to sandbox_readable or "
+    "sandbox_writable. Do not skip hooks or checks to get around it."
 )
 
 
@@ -43,6 +59,8 @@ class Workplace:
         self.uploads = Uploads(channel)
         self.interruptions = Interruptions(channel)
         self.channel = channel
+        self.manifest = Manifest()
+        self._introduction: list[str] = []  # for the first prompt of a process
         self._projects = projects
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
@@ -79,6 +97,7 @@ class Workplace:
             return None
         if self.workspace is not None:
             self.workspace.hidden = sandbox.list_hidden(Path(os.path.realpath(self.directory)))
+        self._introduction.append(_SANDBOX_FOR_AGENT)
         # The runner writes there. As a mount point, it cannot be replaced with a link.
         self.uploads.create_directory()
         own = self.channel.directory
@@ -129,6 +148,8 @@ class Workplace:
             if work := self._holding.news:
                 transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
         note = await self._projects.prepare(self.channel, self.location)
+        if self.location.branch:
+            self._load_manifest()
         description = self.channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
         if description and self._described_in is not transcript:
             transcript.add_remark(f"({description})")
@@ -143,7 +164,9 @@ class Workplace:
     def take_notes(self) -> str:
         """Return what the agent must be told before its next prompt, if anything."""
         self._clear_description()
-        notes = [self.interruptions.take_note(), unanswered.take_note(self.channel)]
+        notes = self._introduction
+        self._introduction = []
+        notes += [self.interruptions.take_note(), unanswered.take_note(self.channel)]
         if self._holding is not None and self._holding.news:
             notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))
             self._holding = self._holding._replace(news="")
@@ -151,6 +174,14 @@ class Workplace:
             with contextlib.suppress(OSError):  # on a full disk, the next process is told again
                 lineage.write_holding(self.location.project, self._holding)
         return "\n\n".join(filter(None, notes))
+
+    def _load_manifest(self) -> None:
+        manifest = read_manifest(self.directory)
+        if manifest.note and manifest != self.manifest:
+            self._introduction.append(_CLONE_FOR_AGENT.format(note=manifest.note))
+        self.manifest = manifest
+        if self.workspace is not None:
+            self.workspace.copied = [Path(name) for name in manifest.copied]
 
     def _clear_description(self) -> None:
         if self._described_in is not None:

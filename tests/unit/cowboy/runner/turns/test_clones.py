@@ -17,7 +17,7 @@ WORK = {
     "other-branch": f"git checkout -qb side && {COMMIT} && git checkout -q -",
     "stash": f"echo more >>file && {GIT} stash -q",
     "worktree": "git worktree add -q --detach ~/tree",
-    "submodule": "mkdir .git/modules",
+    "submodule": "mkdir -p .git/modules/lib && touch .git/modules/lib/HEAD",
     "damaged": "echo broken >.git/index",
 }
 

@@ -136,7 +136,7 @@ async def test_an_open_question_ends_unapproved(runner):
         ("other-branch", "1 unpushed commit"),
         ("stash", "a stash"),
         ("worktree", "linked worktrees"),
-        ("submodule", "submodules"),
+        ("submodule", "submodules that git could not inspect"),
         ("damaged", checkouts.UNKNOWN_WORK),
     ],
 )

@@ -20,6 +20,7 @@ from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.workspaces.cloning import CloneRequest, SourceError, create_clone
 from corral.cowboy.runner.acp.workspaces.git import CommandError, Git
+from corral.cowboy.runner.acp.workspaces.manifests import remove_manifest
 from corral.cowboy.runner.acp.workspaces.pushed_branches import record_pushed_branch
 from corral.cowboy.runner.acp.workspaces.unfinished import list_work
 from corral.cowboy.runner.plan import AcpPlan
@@ -82,6 +83,7 @@ class Checkouts:
         """Free the path. The clone keeps its ignored files until its place is needed."""
         with contextlib.suppress(FileNotFoundError):
             checkout.rename(self.locate(_parse_project(checkout), str(uuid.uuid4())))
+        remove_manifest(checkout)
 
     async def describe_work(self, checkout: Path) -> str:
         """Return the unfinished work. It is empty only if there certainly is none."""
@@ -162,6 +164,7 @@ class Checkouts:
             return False
         with contextlib.suppress(FileNotFoundError):  # the operator has just deleted it
             checkout.rename(self._new_temporary_path())  # noqa: ASYNC240  atomic with the check
+        remove_manifest(checkout)
         _log.info("checkout_removed", path=str(checkout))
         await self._remove_leftovers()
         return True

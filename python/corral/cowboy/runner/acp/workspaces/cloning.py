@@ -1,19 +1,22 @@
 """Make a conversation's clone of a project, and describe how it differs from the source."""
 
-import asyncio
 import os
 import re
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.workspaces import git_settings
-from corral.cowboy.runner.acp.workspaces.git import NO_HOOKS, CommandError, Git
+from corral.cowboy.runner.acp.workspaces.bases import Base, Start
+from corral.cowboy.runner.acp.workspaces.fetching import FETCH, FetchError, FreshClone
+from corral.cowboy.runner.acp.workspaces.git import CommandError, Git
 from corral.cowboy.runner.acp.workspaces.git_settings import Setting
+from corral.cowboy.runner.acp.workspaces.ignored_files import IgnoredFiles
+from corral.cowboy.runner.acp.workspaces.manifests import Manifest, write_manifest
 from corral.cowboy.runner.acp.workspaces.pushed_branches import (
     BRANCH_KEY,
     CLONED_REFS,
@@ -26,19 +29,7 @@ from corral.cowboy.runner.acp.workspaces.repository import (
 )
 from corral.cowboy.runner.acp.workspaces.safeguards import Safeguards, append
 
-FETCH_TIMEOUT_S = 60
 NAMES_MAX = 5
-_FETCH = (
-    "-c",
-    "gc.auto=0",
-    "-c",
-    "maintenance.auto=false",
-    "fetch",
-    "--quiet",
-    "--no-tags",
-    "--no-recurse-submodules",
-    "--update-shallow",
-)
 _LFS = (
     Setting("filter.lfs.clean", "git-lfs clean -- %f"),
     Setting("filter.lfs.smudge", "git-lfs smudge -- %f"),
@@ -50,7 +41,7 @@ _LFS = (
 class CloneRequest(NamedTuple):
     """`is_replacement` says that the conversation may have pushed from an earlier clone."""
 
-    project: Mapping[str, str]
+    project: Mapping[str, Any]
     checkout: Path
     branch: str
     is_replacement: bool = False
@@ -91,12 +82,16 @@ class _Builder:
         self._request = request
         self._source = source
         self._directory = directory
+        self._clone = FreshClone(git, source, directory)
+        self._run = self._clone.run
+        self._ignored = IgnoredFiles(git, source, directory)
         self._home = git.environment.get("HOME", "")
         self._safeguards = Safeguards(source, directory, request.checkout, self._home)
         self._remotes = git_settings.list_remotes(source.settings, source.path)
         # For each remote, where the source keeps what it knows of that remote's branches.
         self._prefixes = {name: f"refs/remotes/{name}" for name in self._remotes}
         self._sentences: list[str] = []
+        self._for_model: list[str] = []
         self._absent: list[str] = []
 
     async def build(self) -> str:
@@ -111,8 +106,11 @@ class _Builder:
         if not await self._continue_pushed_branch():
             await self._start_branch(base)
         await self._copy_safeguards()
+        self._describe_ignored()
         await self._describe_absent()
         await self._describe_lost()
+        manifest = Manifest(" ".join(self._for_model), self._ignored.copied)
+        write_manifest(self._request.checkout, manifest)
         return " ".join(self._sentences)
 
     def _find_base(self) -> str:
@@ -187,7 +185,7 @@ class _Builder:
             f"+refs/{kind}/*:{CLONED_REFS}/{kind}/*" for kind in ("heads", "tags", "remotes")
         ]
         refspecs += [f"+{old}/*:refs/remotes/{name}/*" for name, old in self._prefixes.items()]
-        await self._run(*_FETCH, source.given_path, *refspecs)
+        await self._run(*FETCH, source.given_path, *refspecs)
         parent = self._request.branch.partition("/")[0]
         if f"refs/heads/{parent}" in source.refs:  # git cannot have both `a` and `a/b`
             await self._run("update-ref", "-d", f"refs/heads/{parent}")
@@ -223,13 +221,14 @@ class _Builder:
         remote, _, branch = pushed.partition("/")
         is_fetched = await self._fetch_branch(remote, branch)
         if not is_fetched:
-            self._sentences.append(
+            self._tell_both(
                 f"{escape(pushed)} could not be fetched, so work that was pushed there may be "
-                "missing. Have the agent pull that branch first."
+                "missing."
             )
+            self._sentences.append("Have the agent pull that branch first.")
         if not await self._run("for-each-ref", ref):
             if recorded and is_fetched:
-                self._sentences.append(f"The pushed branch {escape(pushed)} no longer exists.")
+                self._tell_both(f"The pushed branch {escape(pushed)} no longer exists.")
             return False
         tracking = "--track" if local == branch else "--no-track"
         await self._run("checkout", "--quiet", "--force", tracking, "-B", local, ref, "--")
@@ -239,13 +238,11 @@ class _Builder:
     async def _fetch_branch(self, remote: str, branch: str) -> bool:
         if remote not in self._remotes:
             return False
-        address = dict(self._remotes[remote]).get("pushurl", remote)
-        # With a pattern, a deleted branch is no error.
-        refspec = f"+refs/heads/{branch}*:refs/remotes/{remote}/{branch}*"
+        push_url = dict(self._remotes[remote]).get("pushurl", "")
         try:
-            async with asyncio.timeout(FETCH_TIMEOUT_S):
-                await self._run(*_FETCH, "--prune", "--", address, refspec)
-        except (CommandError, TimeoutError):
+            if not await self._clone.fetch_branch(remote, branch, push_url):
+                await self._run("update-ref", "-d", f"refs/remotes/{remote}/{branch}")
+        except FetchError:
             return False
         return True
 
@@ -253,23 +250,27 @@ class _Builder:
         branch = self._request.branch
         if f"refs/heads/{branch}" in self._source.refs:  # an earlier clone pushed to the source
             base = f"refs/heads/{branch}"
-        commit = await self._fetch_head() if base == "HEAD" else self._source.refs[base].commit
-        if not commit:
+        if base != "HEAD":
+            start = await Base(self._clone, self._source, base, self._prefixes).check_out(branch)
+        elif commit := await self._fetch_head():
+            await self._run("checkout", "--quiet", "--force", "-B", branch, commit, "--")
+            start = Start("a detached HEAD", commit, "Nothing was fetched: the base is no branch.")
+        else:
             await self._run("symbolic-ref", "HEAD", f"refs/heads/{branch}")
             reason = "the project has no commits"
             if self._source.refs:
                 reason = "the project's current branch has no commits, and it has no `base_branch`"
-            self._sentences.append(f"The clone starts empty: {reason}.")
+            self._tell_both(f"The clone starts empty: {reason}.")
             return
-        await self._run("checkout", "--quiet", "--force", "-B", branch, commit, "--")
-        name = "a detached HEAD" if base == "HEAD" else escape(_shorten(base))
-        self._sentences.append(f"The clone starts from {name} at {commit[:7]}.")
+        self._sentences.append(f"The clone starts from {escape(start.name)} at {start.commit[:7]}.")
         await self._describe_unpushed()
+        if start.warning:
+            self._tell_both(start.warning)
 
     async def _fetch_head(self) -> str:
         """Return the commit of the source's detached HEAD, or nothing if its branch is empty."""
         try:
-            await self._run(*_FETCH, self._source.given_path, f"+HEAD:{CLONED_REFS}/HEAD")
+            await self._run(*FETCH, self._source.given_path, f"+HEAD:{CLONED_REFS}/HEAD")
         except CommandError:
             is_detached = not (self._source.git_directory / "HEAD").read_bytes().startswith(b"ref:")
             if is_detached:
@@ -282,13 +283,17 @@ class _Builder:
         if hooks := safeguards.copy_hooks():
             self._configure(Setting("core.hooksPath", hooks))
         safeguards.copy_rules()
+        for pattern in self._request.project.get("copy_ignored", ()):
+            await self._ignored.copy(pattern)
+        safeguards.added += self._ignored.copied
+        safeguards.note_absent_settings()
         if safeguards.changed:
             await self._run("update-index", "--skip-worktree", "--", *safeguards.changed)
         if safeguards.added:
             safeguards.exclude_added()
-            visible = await self._run("ls-files", "-z", "--others", "--exclude-standard")
+            visible = await self._run("ls-files", "-z", "-t", "--others", "--exclude-standard")
             for name in visible.split("\0")[:-1]:
-                safeguards.hide(name)
+                safeguards.hide(name.removeprefix("? "))
 
     async def _describe_unpushed(self) -> None:
         unpushed = ("HEAD", "--not", "--remotes", "--")
@@ -304,6 +309,14 @@ class _Builder:
         self._sentences.append(
             f"That includes {count} {noun}, which a push would publish: {names}."
         )
+
+    def _describe_ignored(self) -> None:
+        if copied := [name for name in self._ignored.copied if (self._directory / name).exists()]:
+            self._tell_both(f"Copied ignored files: {_format_names(copied, len(copied))}.")
+            self._for_model.append("Keep them and their content out of commits and replies.")
+        if refused := self._ignored.refused:
+            more = f" and {len(refused) - NAMES_MAX} more" if len(refused) > NAMES_MAX else ""
+            self._tell_both(f"Not copied: {', '.join(refused[:NAMES_MAX])}{more}.")
 
     async def _describe_absent(self) -> None:
         absent = self._absent
@@ -322,7 +335,7 @@ class _Builder:
         if "filter=lfs" in self._read(".gitattributes") and not has_lfs:
             absent.append("the content of Git LFS files")
         if absent:
-            self._sentences.append(f"Not in the clone: {'; '.join(absent)}.")
+            self._tell_both(f"Not in the clone: {'; '.join(absent)}.")
 
     def _is_copied(self, name: str) -> bool:
         """`git status` lists an untracked directory as one name, which ends in a slash."""
@@ -340,7 +353,7 @@ class _Builder:
             self._source.settings, seen_by_agent
         )
         if lost:
-            self._sentences.append(f"Not carried over: {'; '.join(lost)}.")
+            self._tell_both(f"Not carried over: {'; '.join(lost)}.")
 
     def _read(self, name: str) -> str:
         file = self._directory / name
@@ -349,11 +362,10 @@ class _Builder:
     def _configure(self, *settings: Setting) -> None:
         append(self._directory / ".git/config", git_settings.format_settings(settings))
 
-    async def _run(self, *arguments: str) -> str:
-        """No agent has had this clone, so git needs no sandbox, and can reach the source."""
-        command = ("git", "-C", str(self._directory), "--git-dir=.git", *NO_HOOKS, *arguments)
-        trust = {"GIT_CONFIG_SYSTEM": self._source.variables["GIT_CONFIG_SYSTEM"]}
-        return await self._git.run(*command, variables=trust)
+    def _tell_both(self, sentence: str) -> None:
+        """Add a sentence for the chat and for the model."""
+        self._sentences.append(sentence)
+        self._for_model.append(sentence)
 
 
 def _shorten(ref: str) -> str:

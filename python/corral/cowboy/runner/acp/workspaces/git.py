@@ -2,8 +2,9 @@
 
 import asyncio
 import os
+import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from corral.cowboy.runner.acp.process import AgentProcess
@@ -13,6 +14,14 @@ from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordPhase
 
 NO_HOOKS = ("-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=")
+# Git has no terminal, but could still open a window. Its messages are parsed.
+_UNATTENDED = {
+    "GIT_TERMINAL_PROMPT": "0",
+    "SSH_ASKPASS_REQUIRE": "never",
+    "GCM_INTERACTIVE": "never",
+    "LANGUAGE": "en",
+}
+_PATH_IN_VALUE = re.compile(r"""(?:\A|[\s=!'"]|\s-\w)(/[^\s'";]+)""")
 _REPOSITORY_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY")
 
 
@@ -28,28 +37,44 @@ class Git:
 
     def __init__(self, plan: AcpPlan, launcher: Launcher) -> None:
         self.leaders: set[int] = set()  # pids that only this object may reap
+        self.is_sandboxed = launcher.sandbox is not None
         self._plan, self._launcher = plan, launcher
 
     @property
     def environment(self) -> Mapping[str, str]:
         """The variables outside the sandbox, with which git finds the user's own settings."""
         sandbox, variables = self._launcher.sandbox, self._plan.environment
-        return sandbox.adapt_for_outside(variables) if sandbox else variables
+        if sandbox is None:
+            return variables
+        outside = sandbox.adapt_for_outside(variables)
+        if any(map(self.is_changeable, _PATH_IN_VALUE.findall(outside.get("GIT_SSH_COMMAND", "")))):
+            del outside["GIT_SSH_COMMAND"]
+        return outside
 
-    async def run_in(self, checkout: Path, *arguments: str) -> str:
+    def is_changeable(self, path: str) -> bool:
+        """Whether the agent has a sandbox, and can write or redirect this path from there."""
+        sandbox = self._launcher.sandbox
+        return sandbox is not None and "file" not in sandbox.adapt_for_outside({"file": path})
+
+    def list_hidden(self, folder: Path) -> list[Path]:
+        sandbox = self._launcher.sandbox
+        return sandbox.list_hidden(folder) if sandbox else []
+
+    async def run_in(self, checkout: Path, *arguments: str, readable: Sequence[Path] = ()) -> str:
         """Run git in a clone that an agent has had, and whose configuration it may have written.
 
         `--git-dir` keeps git from using a repository further up, if this one is damaged.
         """
         command = ("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
-        return await self.run(*command, variables=self._plan.environment, grant=Grant([checkout]))
+        grant = Grant([checkout], readable)
+        return await self.run(*command, variables=self._plan.environment, grant=grant)
 
     async def run(
         self, *command: str, variables: Mapping[str, str] | None = None, grant: Grant = OUTSIDE
     ) -> str:
         """Return the program's output. Raises `CommandError` and `OSError`."""
         token = secrets.token_hex(16)
-        given = {**self.environment, **(variables or {}), "GIT_TERMINAL_PROMPT": "0"}
+        given = {"GIT_ASKPASS": "", **self.environment, **(variables or {}), **_UNATTENDED}
         environment = {**DEFAULT_ENVIRONMENT, TOKEN_VARIABLE: token.encode()} | {
             os.fsencode(name): os.fsencode(value)
             for name, value in given.items()

@@ -5,7 +5,7 @@ Only named settings are copied. The others may hold credentials, programs or the
 
 import os
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -56,6 +56,17 @@ def format_settings(settings: Iterable[Setting]) -> bytes:
         text += f"\t{name} = {_quote(setting.value)}\n"
         previous = group
     return os.fsencode(text)
+
+
+def format_variables(settings: Sequence[Setting], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return variables that add the settings. `git -c` would show them, and split a key at `=`."""
+    count = environment.get("GIT_CONFIG_COUNT", "")
+    first = int(count) if count.isdecimal() else 0
+    variables = {"GIT_CONFIG_COUNT": str(first + len(settings))}
+    for number, setting in enumerate(settings, first):
+        variables[f"GIT_CONFIG_KEY_{number}"] = setting.key
+        variables[f"GIT_CONFIG_VALUE_{number}"] = setting.value
+    return variables
 
 
 def select_copied(settings: Sequence[Setting]) -> list[Setting]:

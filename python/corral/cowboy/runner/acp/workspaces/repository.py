@@ -12,6 +12,7 @@ from corral.cowboy.runner.acp.workspaces.git_settings import (
     LIST_SETTINGS,
     Setting,
     format_settings,
+    format_variables,
     parse_settings,
 )
 from corral.cowboy.runner.directories import write_durably
@@ -90,12 +91,15 @@ async def list_uncommitted(git: Git, source: Repository) -> dict[str, list[str]]
     if source.is_bare:
         return {}
     command = ["git", "-C", str(source.path), "--no-optional-locks", *NO_HOOKS]
-    for setting in source.settings:  # whoever can write the source chooses these programs
-        if setting.key.startswith("filter.") and setting.scope in ("local", "worktree"):
-            command += ["-c", f"{setting.key}="]
+    disabled = [  # whoever can write the source chooses these programs
+        Setting(key, "")
+        for key, _, scope in source.settings
+        if key.startswith(("filter.", "lfs.extension.")) and scope in ("local", "worktree")
+    ]
+    variables = {**source.variables, **format_variables(disabled, git.environment)}
     command += ["status", "--porcelain", "-z", "--branch", "--no-renames", "--ignored"]
     command += ["--untracked-files=normal", "--ignore-submodules=all"]
-    output = await git.run(*command, variables=source.variables)
+    output = await git.run(*command, variables=variables)
     paths: dict[str, list[str]] = {}
     for entry in output.split("\0")[1:-1]:
         kind = {"??": "untracked files", "!!": "ignored files"}.get(entry[:2], "uncommitted edits")

@@ -61,6 +61,8 @@ class Safeguards:
                 self._merge_rules(root, name)
             except (OSError, ValueError, TypeError):
                 self.lost.append(f"the deny and ask rules in {name} (unreadable or invalid)")
+
+    def note_absent_settings(self) -> None:
         for name in _OTHER_AGENT_FILES:
             if os.path.lexists(self._source.path / name) and not os.path.lexists(
                 self._clone / name

@@ -53,6 +53,7 @@ class Workspace:
     def __init__(self, root: Path, channels: Path, provenance: Provenance | None = None) -> None:
         self._root, self._channels, self._provenance = root, channels, provenance
         self.hidden: list[Path] = []  # by the agent's sandbox
+        self.copied: list[Path] = []  # the project's ignored files, relative to the root
 
     def note_success(self, tool_call: Mapping[str, Any]) -> None:
         """Note the files of a completed call. A command's locations prove nothing."""
@@ -110,6 +111,8 @@ class Workspace:
             or not real.is_relative_to(self._root)
         ):
             raise AttachmentError("it is outside the agent's workspace")
+        if real.relative_to(self._root) in self.copied:
+            raise AttachmentError("copies of the project's ignored files are never sent")
         # Agents' own rules protect .env, .git and logins, and a link would get around them.
         if any(part.startswith(".") for part in real.relative_to(self._root).parts):
             raise AttachmentError("hidden files are never sent")

@@ -1,0 +1,84 @@
+"""Copy the ignored files that a project's `copy_ignored` names into a new clone."""
+
+import os
+import stat
+from pathlib import Path
+
+from corral.cowboy.redaction import FILE_MAX_BYTES, decode_file
+from corral.cowboy.runner.acp.choices import escape
+from corral.cowboy.runner.acp.workspaces.git import NO_HOOKS, CommandError, Git
+from corral.cowboy.runner.acp.workspaces.repository import Repository, resolve
+
+FILES_MAX = 100
+TOTAL_MAX_MIB = 16
+_LIST = ("ls-files", "-z", "-t", "--others", "--ignored", "--exclude-standard", "--")
+
+
+class _RefusedError(Exception):
+    """The message says why a file is not copied."""
+
+
+class IgnoredFiles:
+    """The caller keeps the copies out of commits."""
+
+    def __init__(self, git: Git, source: Repository, clone: Path) -> None:
+        self.copied: dict[str, str] = {}  # each file's text, unless it is too large to redact
+        self.refused: list[str] = []  # for the chat
+        self._git = git
+        self._source = source
+        self._clone = resolve(clone)
+        self._left_bytes = TOTAL_MAX_MIB * 1024 * 1024
+
+    async def copy(self, pattern: str) -> None:
+        """Raises `OSError` if the clone cannot be written."""
+        command = ("git", "-C", str(self._source.path), *NO_HOOKS, *_LIST, f":(glob){pattern}")
+        try:
+            listing = await self._git.run(*command, variables=self._source.variables)
+        except CommandError:
+            listing = ""
+        names = {entry.removeprefix("? ") for entry in listing.split("\0")[:-1]}
+        if not names:
+            self.refused.append(f"{escape(pattern)} (no such ignored file)")
+        if len(names | self.copied.keys()) > FILES_MAX:
+            self.refused.append(f"{escape(pattern)} (over the limit of {FILES_MAX} files)")
+            return
+        for name in sorted(names - self.copied.keys()):
+            try:
+                self._copy_file(name)
+            except _RefusedError as error:
+                self.refused.append(f"{escape(name)} ({error})")
+
+    def _copy_file(self, name: str) -> None:
+        target = self._clone / name
+        is_blocked = os.path.lexists(target) or any(map(os.path.isfile, target.parents))
+        if is_blocked or any(map(os.path.islink, target.parents)):
+            raise _RefusedError("the clone has a file or link in its place")
+        if "\n" in name or "\r" in name:
+            raise _RefusedError("its name has a line break")
+        try:
+            content, mode = self._read_file(self._source.path / name)
+        except OSError:
+            raise _RefusedError("unreadable") from None
+        self._left_bytes -= len(content)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.touch(0o700 if mode & 0o111 else 0o600)
+        target.write_bytes(content)
+        self.copied[name] = decode_file(content) if len(content) <= FILE_MAX_BYTES else ""
+
+    def _read_file(self, file: Path) -> tuple[bytes, int]:
+        """Whoever can write the source must not choose another file, even during the copy."""
+        if any(map(file.is_relative_to, self._git.list_hidden(self._source.path))):
+            raise _RefusedError("the sandbox hides it")
+        descriptor = os.open(file, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+        try:
+            handle = Path(f"/proc/self/fd/{descriptor}")
+            mode = os.fstat(descriptor).st_mode
+            if handle.readlink() != file or not stat.S_ISREG(mode):
+                raise _RefusedError("a link or special file")
+            with handle.open("rb") as stream:
+                content = stream.read(self._left_bytes + 1)
+        finally:
+            os.close(descriptor)
+        if len(content) > self._left_bytes:
+            raise _RefusedError(f"over the limit of {TOTAL_MAX_MIB} MiB")
+        return content, mode

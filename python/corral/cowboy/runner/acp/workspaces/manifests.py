@@ -1,0 +1,41 @@
+"""What a clone lacked and got when it was made. The record is outside the agent's sandbox."""
+
+import contextlib
+import json
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from corral.cowboy.runner.directories import write_durably
+
+
+@dataclass(frozen=True)
+class Manifest:
+    """`note` is for the model. `copied` has each ignored file's text, which replies must not."""
+
+    note: str = ""
+    copied: dict[str, str] = field(default_factory=dict, repr=False)
+
+
+def write_manifest(checkout: Path, manifest: Manifest) -> None:
+    """Call this before the clone gets its name. Raises `OSError`."""
+    if manifest.note or manifest.copied:
+        write_durably(_locate(checkout), json.dumps(asdict(manifest)).encode())
+    else:
+        remove_manifest(checkout)
+
+
+def read_manifest(checkout: Path) -> Manifest:
+    """Raises `OSError`."""
+    with contextlib.suppress(FileNotFoundError, ValueError):
+        match json.loads(_locate(checkout).read_bytes()):
+            case {"note": str(note), "copied": dict(copied)}:
+                return Manifest(note, copied)
+    return Manifest()
+
+
+def remove_manifest(checkout: Path) -> None:
+    _locate(checkout).unlink(missing_ok=True)
+
+
+def _locate(checkout: Path) -> Path:
+    return checkout.parent / ".manifests" / checkout.name
