@@ -108,7 +108,7 @@ async def test_a_forced_push_is_followed(shop, base):
         ("rm -rf ~/remote", "unreachable"),
         (f"{OVER_SSH}; hook ~/bin/ssh; git config core.sshCommand 'touch ~/ran'", "unreachable"),
         (
-            "hook ~/bin/git-remote-own 'touch ~/ran'; git config url.own::.insteadOf /",
+            "hook ~/bin/git-remote-own 'touch ~/ran'; git remote set-url origin own::x",
             "protocol is not allowed",
         ),
     ],
@@ -147,7 +147,7 @@ async def test_the_agents_login_fetches_in_its_sandbox_and_cannot_write_the_clon
 @pytest.mark.suite("ci")
 async def test_a_remote_that_the_agent_can_write_leads_to_no_hidden_repository(shop):
     confine(shop, writable=[shop.home / "remote"])
-    remarks = await shop.open(f"{PLAIN}; {MERGE}; ln -s ~/seed/.git ~/remote/.git")
+    remarks = await shop.open(f"{PLAIN}; {MERGE}; rm ~/remote/HEAD; ln -s ~/seed/.git ~/remote")
     assert "could not be fetched" in remarks
     assert shop.run("cat file; git pull -q origin main; cat file") == "two\nmerged"
 
