@@ -106,7 +106,12 @@ async def test_a_forced_push_is_followed(shop, base):
         pytest.param(f"{COMMIT} WIP", "lacks 1 newer commit of origin/main", marks=QUICK),
         ("git switch -qc side", "deleted or never pushed"),
         ("rm -rf ~/remote", "unreachable"),
-        (f"{OVER_SSH}; hook ~/bin/ssh; git config core.sshCommand 'touch ~/ran'", "unreachable"),
+        pytest.param(
+            f"{OVER_SSH}; hook ~/bin/ssh; git config core.sshCommand 'touch ~/ran #'",
+            "unreachable",
+            marks=QUICK,
+            id="ssh-command",
+        ),
         (
             "hook ~/bin/git-remote-own 'touch ~/ran'; git remote set-url origin own::x",
             "protocol is not allowed",
