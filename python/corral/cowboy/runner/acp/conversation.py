@@ -328,7 +328,6 @@ class Conversation:
 
     async def _start_agent(self, request: PrepareRequest) -> None:
         await self.workplace.enter(self.current.transcript)
-        self.secrets.add_private_texts(self.workplace.manifest.copied.values())
         chat = request.origin
         if chat.place and not chat.group and self.workplace.channel.session_id() is None:
             self.session.settings.locks.lift()  # in a direct chat, `!new` was the sender's own

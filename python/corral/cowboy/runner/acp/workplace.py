@@ -59,7 +59,7 @@ class Workplace:
         self.uploads = Uploads(channel)
         self.interruptions = Interruptions(channel)
         self.channel = channel
-        self.manifest = Manifest()
+        self._manifest = Manifest()
         self._introduction: list[str] = []  # for the first prompt of a process
         self._projects = projects
         self._holding: Holding | None = None
@@ -150,6 +150,7 @@ class Workplace:
         note = await self._projects.prepare(self.channel, self.location)
         if self.location.branch:
             self._load_manifest()
+            transcript.add_private_texts(self._manifest.copied.values())
         description = self.channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
         if description and self._described_in is not transcript:
             transcript.add_remark(f"({description})")
@@ -177,9 +178,9 @@ class Workplace:
 
     def _load_manifest(self) -> None:
         manifest = read_manifest(self.directory)
-        if manifest.note and manifest != self.manifest:
+        if manifest.note and manifest != self._manifest:
             self._introduction.append(_CLONE_FOR_AGENT.format(note=manifest.note))
-        self.manifest = manifest
+        self._manifest = manifest
         if self.workspace is not None:
             self.workspace.copied = [Path(name) for name in manifest.copied]
 

@@ -7,7 +7,7 @@ matched by shape, and unknown shapes are ignored.
 import base64
 import codecs
 import mimetypes
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -70,6 +70,10 @@ class Transcript:
 
     def reload_secrets(self) -> None:
         self._secrets.reload()
+
+    def add_private_texts(self, texts: Iterable[str]) -> None:
+        """Redact these files' secrets from all further output of the conversation."""
+        self._secrets.add_private_texts(texts)
 
     def adopt_tool_calls(self, earlier: "Transcript") -> None:
         """Take over the open tool calls, because a permission request may only name one."""
