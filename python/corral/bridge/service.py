@@ -403,13 +403,9 @@ class Bridge:
         resolve = functools.partial(resolve_room, notices.client, notices.directory)
         schedules = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
         retry = functools.partial(admit_retry, addressing, admission)
+        order = {"order_per_conversation": settings.order == "conversation"}
         scheduler = Scheduler(
-            ledger,
-            settings.limits,
-            self.metrics,
-            notices.wake.set,
-            retry,
-            order_per_conversation=settings.order == "conversation",
+            ledger, settings.limits, self.metrics, notices.wake.set, retry, **order
         )
         loops: list[Loop] = [lambda: schedules.run(active)]
         loops.append(lambda: scheduler.run(active, schedules.current))
