@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shlex
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -11,14 +10,13 @@ from pathlib import Path
 from typing import Final
 
 from corral.core import files
+from corral.core.env_files import read_env_file
 from corral.core.errors import CorralError, UsageError
 
 UNIT: Final = "corral.service"
 VARIABLES_FILE: Final = "service.env"
 _MARK: Final = "X-Corral-Directory="
 _ORIGIN: Final = "X-Corral-Origin="
-# A quoted value may span lines, as it may for systemd. Any other line is an entry of its own.
-_ENTRY: Final = re.compile(r"""(\w+)=("(?:[^"\\]|\\[\s\S])*"|'[^']*')[ \t\r]*$|.+""", re.MULTILINE)
 _TEMPLATE: Final = """\
 # Written by `corral service install`. Make your changes with `systemctl --user edit corral`.
 [Unit]
@@ -112,12 +110,7 @@ def format_variables(variables: Mapping[str, str]) -> str:
 
 def read_variables(directory: Path) -> dict[str, str]:
     path = directory / VARIABLES_FILE
-    text = files.read_text(path, keep_newlines=True) if os.access(path, os.F_OK) else ""
-    variables: dict[str, str] = {}
-    for entry in _ENTRY.finditer(text):
-        name, quoted = entry.groups()
-        variables |= {name: shlex.split(quoted)[0]} if name else files.parse_env(entry[0])
-    return variables
+    return read_env_file(path, for_systemd=True) if os.access(path, os.F_OK) else {}
 
 
 def recall_variables(directory: Path, names: Collection[str]) -> None:

@@ -5,13 +5,12 @@ and systemd's service variables are not.
 """
 
 import os
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from corral.core import files
-from corral.core.errors import ConfigError, UsageError
+from corral.core.env_files import read_env_file
+from corral.core.errors import UsageError
 from corral.cowboy.runner.sandbox.confinement import Sandbox
 
 _PREFIXES = ("COWBOY_", "CORRAL_", "LISTEN_", "MEMORY_PRESSURE_", "WATCHDOG_")
@@ -25,12 +24,6 @@ _NAMES = frozenset({
     "SYSTEMD_EXEC_PID",
     "TRACEPARENT",
 })  # fmt: skip
-# One line, or as many as a quoted value spans.
-_ENV_ENTRY = re.compile(r"""(?:[\w \t]+=[ \t]*(?:"[^"]*"|'[^']*'))?.*\n?""")
-_ENV_LINE = re.compile(
-    r"""(?:export\s+)?([A-Za-z_]\w*)\s*=\s*"""
-    r"""(?:"([^"]*)"|'([^']*)'|((?:(?<==)#|[^"'\s#]).*?|))(?:\s+#.*)?"""
-)
 
 
 def for_runs(environ: Mapping[str, str]) -> dict[str, str]:
@@ -78,7 +71,7 @@ def read_variables(
     """Read the variables that the user passed on. `--env` overrides `--env-file`."""
     variables: dict[str, str] = {}
     for file in env_files:
-        variables |= _read_env_file(file)
+        variables |= read_env_file(file)
     for name in names:
         if name not in environ:
             raise UsageError(
@@ -89,17 +82,3 @@ def read_variables(
     if reserved := sorted(variables.keys() - for_runs(variables).keys()):
         raise UsageError(f"the variable {reserved[0]} is reserved and cannot be passed on")
     return variables
-
-
-def _read_env_file(path: Path) -> dict[str, str]:
-    """Read `[export] NAME=value` lines. A value may be quoted; nothing in it is expanded."""
-    values = {}
-    number = 1
-    for entry in _ENV_ENTRY.findall(files.read_text(path)):
-        line = entry.strip()
-        if match := _ENV_LINE.fullmatch(line):
-            values[match[1]] = match[2] or match[3] or match[4] or ""
-        elif line and not line.startswith("#"):
-            raise ConfigError(f"{path}: line {number} is not NAME=value")
-        number += entry.count("\n")
-    return values
