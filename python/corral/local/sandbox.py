@@ -14,7 +14,7 @@ from corral.core.http import proxies
 from corral.cowboy import strictjson
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from corral.cowboy.vendors.registry import VENDORS
-from corral.local import hints
+from corral.local import hints, push_access
 from corral.local.config import sandboxes
 from corral.local.lookup import find_deployment
 from corral.local.stack.own_agent import INHERITED
@@ -74,12 +74,16 @@ def main(argv: Sequence[str]) -> int:
     add("--dir", type=Path, help="default: the deployment of this directory, or the service")
     add("--agent", metavar="NAME", help="default: the only one with a sandbox")
     add("--login", action="store_true", help="log a preset's agent in with a subscription")
+    pushes = "make its SSH key and print the public half; HOST adds to its remotes' servers"
+    add("--ssh-key", nargs="*", metavar="HOST", help=pushes)
     add("command", nargs="*", metavar="COMMAND", help="put -- before it")
     try:
         given = parser.parse_args(argv)
-        if given.login == bool(given.command):
-            parser.error("expected either --login or -- COMMAND")
+        if [given.login, given.ssh_key is not None, bool(given.command)].count(True) != 1:
+            parser.error("expected either --login, --ssh-key or -- COMMAND")
         plan = read_plan(find_deployment(given.dir), given.agent)
+        if given.ssh_key is not None:
+            execute_inside(plan, push_access.build_key_command(plan, given.ssh_key))
         execute_inside(plan, given.command or build_login_command(plan))
     except SystemExit as error:
         return 64 if error.code else 0

@@ -221,6 +221,8 @@ class Starter:
         self, plan: ExecPlan | AcpPlan, request: PrepareRequest, record: RunRecord,
         on_over: Callable[[], None], on_progress: Callable[[Progress], None],
     ) -> tuple[ExecRun | AcpRun, RunRecord]:  # fmt: skip
+        if self._launcher.sandbox:
+            self._launcher.sandbox.update_resolver()
         if isinstance(plan, ExecPlan):
             self._reload_variables()
             self._check_sandbox()

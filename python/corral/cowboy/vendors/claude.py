@@ -1,15 +1,19 @@
 """Claude Code, behind its ACP adapter."""
 
+import json
+import re
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from corral.cowboy.shapes import as_object
+from corral.cowboy.shapes import as_list, as_object
 from corral.cowboy.vendors.default import Failure, HomePath, Mark, Vendor
 
 NAME: Final = "@agentclientprotocol/claude-agent-acp"
 SHARED_RULES: Final = ".claude/settings.json"
 LOCAL_RULES: Final = ".claude/settings.local.json"
 _HOME: Final = ("CLAUDE_CONFIG_DIR", ".claude")
+_HOME_RULE: Final = re.compile(r"(?!Bash)(\w+)\(~(/.*)")
 _MEMORY_SWITCH: Final = b"CLAUDE_CODE_DISABLE_AUTO_MEMORY"
 _OWN_ORIGINS: Final = ("task-notification", "peer", "coordinator", "observer", "observer-activity")
 _FAILURES: Final = {
@@ -30,6 +34,14 @@ class Claude(Vendor):
     omits_command_input = True
     login_files = (HomePath(*_HOME, ".credentials.json"),)
     notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
+    rules_file = SHARED_RULES
+    instructions = (
+        ".claude/CLAUDE.md",
+        ".claude/rules",
+        ".claude/commands",
+        ".claude/skills",
+        ".agents/skills",
+    )
     project_files = (".mcp.json", "CLAUDE.local.md")
     mode_freedom: ClassVar = {"plan": 0, "default": 1, "acceptEdits": 2, "bypassPermissions": 3}
     plan_exits: ClassVar = {
@@ -57,6 +69,19 @@ class Claude(Vendor):
         is_titled = tool_call.get("title") == as_object(tool_call.get("rawInput")).get("command")
         return ("description",) if self.name == NAME and is_bash and is_titled else ()
 
+    def merge_rules(self, given: str, own: str, user_home: Path) -> str:
+        imported = _parse_rules(given, user_home)
+        if not any(imported.values()):
+            return ""
+        try:
+            settings = as_object(json.loads(own))
+        except (ValueError, RecursionError):
+            settings = {}
+        permissions = as_object(settings.get("permissions"))
+        for kind, rules in imported.items():
+            permissions[kind] = [*as_list(permissions.get(kind)), *rules]
+        return json.dumps(settings | {"permissions": permissions}, indent=2) + "\n"
+
     def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
         if shared:
             environment[_MEMORY_SWITCH] = b"0"
@@ -83,3 +108,20 @@ class Claude(Vendor):
             case {}:
                 return "", None
         return None
+
+
+def _parse_rules(text: str, user_home: Path) -> dict[str, list[str]]:
+    """Return the deny and ask rules. One for `~` is repeated with the path of the user's home."""
+    settings = json.loads(text) if text.strip() else {}
+    permissions = (settings.get("permissions") or {}) if isinstance(settings, dict) else None
+    if not isinstance(permissions, dict):
+        raise TypeError("the settings and their `permissions` must be objects")
+    homes = dict.fromkeys((user_home, user_home.resolve()))
+    found = {}
+    for kind in ("deny", "ask"):
+        rules = permissions.get(kind) or []
+        if not (isinstance(rules, list) and all(isinstance(rule, str) for rule in rules)):
+            raise TypeError(f"permissions.{kind} must be a list of strings")
+        matches = filter(None, map(_HOME_RULE.fullmatch, rules))
+        found[kind] = rules + [f"{one[1]}(/{home}{one[2]}" for one in matches for home in homes]
+    return found

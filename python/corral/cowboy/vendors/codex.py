@@ -39,6 +39,12 @@ class Codex(Vendor):
     login_step = "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user"
     login_files = (HomePath(*_HOME, "auth.json"),)
     notes = tuple(HomePath(*_HOME, one) for one in ("AGENTS.md", "AGENTS.override.md", "memories"))
+    instructions = (
+        ".codex/AGENTS.md",
+        ".codex/AGENTS.override.md",
+        ".codex/skills",
+        ".agents/skills",
+    )
     project_files = (".codex/config.toml", ".codex/rules")
     launchers = (_LAUNCHER_NAME,)
     key_methods: ClassVar = {

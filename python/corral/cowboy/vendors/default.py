@@ -92,6 +92,8 @@ class Vendor:
 
     login_files: tuple[HomePath, ...] = ()
     notes: tuple[HomePath, ...] = ()  # which it loads into all of its conversations
+    rules_file = ""  # below HOME; a sandbox gets what `merge_rules` takes from it
+    instructions: tuple[str, ...] = ()  # and skills, below HOME; never settings or history
     project_files: tuple[str, ...] = ()  # its settings in a repository
     launchers: tuple[str, ...] = ()  # the files that `prepare_launch` may write
     key_methods: ClassVar[Mapping[str, tuple[str, ...]]] = {}  # each login method's variables
@@ -101,6 +103,13 @@ class Vendor:
         self, command: Sequence[str], environment: dict[bytes, bytes], folder: Path
     ) -> None:
         """Change the environment of a new process. Raises `OSError`."""
+
+    def merge_rules(self, given: str, own: str, user_home: Path) -> str:
+        """Return the agent's `own` settings with the user's deny and ask rules, if there are any.
+
+        Raises `ValueError` or `TypeError` if the `given` settings are invalid.
+        """
+        return ""
 
     def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
         """Turn the notes that all conversations share on or off."""

@@ -25,6 +25,7 @@ class Gemini(Vendor):
     omits_command_input = True
     login_files = (HomePath(*_HOME, ".gemini/oauth_creds.json"),)
     notes = (HomePath(*_HOME, ".gemini/*.md"), HomePath(*_HOME, ".gemini/tmp/*/memory"))
+    instructions = (".gemini/GEMINI.md", ".gemini/skills", ".agents/skills")
     project_files = (".gemini/policies", ".gemini/settings.json", ".geminiignore")
     key_methods: ClassVar = {"gemini-api-key": ("GEMINI_API_KEY",)}
     mode_freedom: ClassVar = {"plan": 0, "default": 1, "autoEdit": 2, "yolo": 3}

@@ -15,6 +15,7 @@ class Opencode(Vendor):
     omits_command_input = True
     login_files = (HomePath("XDG_DATA_HOME", ".local/share", "opencode/auth.json"),)
     notes = (HomePath("XDG_CONFIG_HOME", ".config", "opencode/AGENTS.md"),)
+    instructions = (".config/opencode/AGENTS.md", ".config/opencode/skills", ".agents/skills")
     project_files = ("opencode.json", "opencode.jsonc")
     mode_freedom: ClassVar = {"plan": 0, "build": 1}
 

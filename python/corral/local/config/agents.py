@@ -38,6 +38,7 @@ class LocalKeys(BaseModel):
     env: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
     sandbox: bool = False
+    sandbox_instructions: bool = False
     sandbox_readable: tuple[Text, ...] = ()
     sandbox_writable: tuple[Text, ...] = ()
     sandbox_tools: tuple[Text, ...] = ()
@@ -117,6 +118,8 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
         raise ConfigError("sandbox: must be true for sandbox_readable and sandbox_writable")
     if (local.sandbox_tools or local.sandbox_variables) and "sandbox" not in table:
         raise ConfigError("sandbox: must be true for sandbox_tools and sandbox_variables")
+    if local.sandbox_instructions and "sandbox" not in table:
+        raise ConfigError("sandbox: must be true for sandbox_instructions")
     if local.sandbox_variables.keys() - installations.VARIABLES:
         raise ConfigError(f"sandbox_variables: takes only {', '.join(installations.VARIABLES)}")
     agent = OwnAgent(runner, directory, list(local.env), env_files, source=source, chat=local.chat)
@@ -131,7 +134,8 @@ def read_sandbox_keys(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     located = {key: [locate(path, folder) for path in table.get(key, ())] for key in lists}
     given = table.get("sandbox_variables", {})
     variables = {name: locate(path, folder) for name, path in given.items()}
-    return {"sandbox": True, "sandbox_variables": variables, **located}
+    switches = {"sandbox": True, "sandbox_instructions": bool(table.get("sandbox_instructions"))}
+    return {**switches, "sandbox_variables": variables, **located}
 
 
 def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[str, Any]:
@@ -218,6 +222,7 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
         "env_files": list(agent.env_files),
         "late_output": agent.late_output,
         "sandbox": agent.sandbox,
+        "sandbox_instructions": agent.sandbox_instructions,
         "sandbox_readable": list(agent.sandbox_readable),
         "sandbox_writable": list(agent.sandbox_writable),
         "sandbox_tools": list(agent.sandbox_tools),

@@ -65,6 +65,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--sandbox-tools", action="store_true", help="let it run the tools on your PATH; lists them"
     )
+    shows = "let it read your instructions and skills, such as ~/.claude/CLAUDE.md"
+    add("--sandbox-instructions", action=argparse.BooleanOptionalAction, help=shows)
     for flag, verb in (("--sandbox-readable", "read"), ("--sandbox-writable", "write")):
         add(flag, action="append", metavar="PATH", help=f"let it {verb} this too; repeatable")
 
@@ -202,9 +204,11 @@ def _read_sandbox_switch(table: Tables, given: argparse.Namespace) -> Tables:
         raise UsageError(
             "--sandbox-tools, --sandbox-readable and --sandbox-writable need --sandbox"
         )
-    if wanted or (wanted is False and "sandbox" in table):
-        return {"sandbox": wanted}
-    return {}
+    instructions = getattr(given, "sandbox_instructions", None)
+    if instructions and not is_confined:
+        raise UsageError("--sandbox-instructions needs --sandbox")
+    switches = {"sandbox": wanted, "sandbox_instructions": instructions}
+    return {key: on for key, on in switches.items() if on or (on is False and key in table)}
 
 
 def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:

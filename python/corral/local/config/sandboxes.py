@@ -15,6 +15,7 @@ from corral.core.errors import ConfigError, CorralError
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.repository import follow_git_file
 from corral.cowboy.runner.sandbox.confinement import SandboxPlan
+from corral.cowboy.runner.sandbox.imports import select_vendors
 from corral.cowboy.runner.sandbox.layout import TEMPORARY, is_within
 from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local import hints, unit_file
@@ -66,6 +67,8 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
             hidden=(*hidden, *tokens, agent.directory / location.OLD_PARENT),
             frozen=(config.absolute(), *_protect_sources(name, agent), *_protect_code(agent)),
             helpers=tuple((server["command"], *server.get("args", ())) for server in servers),
+            vendors=select_vendors(agent.runner["command"], is_acp=agent.runner["kind"] == "acp"),
+            instructions=agent.sandbox_instructions,
         )
         confined[name] = replace(agent, sandbox_plan=plan)
     # The agent reaches loopback, and could otherwise register and write to the other agents.
@@ -232,8 +235,11 @@ def _explain_change(name: str, plan: SandboxPlan, directory: Path) -> str:
     command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
     return (
         f"up: {name} now runs in a sandbox, with the private home {plan.home}\n"
-        f"  Its earlier sessions, logins and own rules stay behind in {plan.user_home}, "
+        f"  Its earlier sessions, logins and settings stay behind in {plan.user_home}, "
         "as do your git settings and SSH keys.\n"
+        "  Only Claude's deny and ask rules apply inside. "
+        "--sandbox-instructions adds your instructions and skills.\n"
+        f"  To let it push over SSH: {command} --ssh-key\n"
         f"  To log in with a subscription: {command} --login\n"
         "  The network stays open. What it writes in a project may later run outside the sandbox."
     )

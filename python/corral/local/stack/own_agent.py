@@ -29,7 +29,8 @@ SYSTEM_MAX_BYTES: Final = 100_000  # Linux limits an argument to 128 KiB
 INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR")
 SANDBOX_LISTS: Final = ("sandbox_readable", "sandbox_writable")
 TOOL_KEYS: Final = ("sandbox_tools", "sandbox_variables")
-SANDBOX_KEYS: Final = ("sandbox", *SANDBOX_LISTS, *TOOL_KEYS)
+_OPTIONAL_KEYS: Final = (*TOOL_KEYS, "sandbox_instructions")
+SANDBOX_KEYS: Final = ("sandbox", *SANDBOX_LISTS, *_OPTIONAL_KEYS)
 
 
 @dataclass(frozen=True)
@@ -63,6 +64,7 @@ class OwnAgent:
     sandbox_plan: SandboxPlan | None = None  # from the sandbox's keys, and the deployment
     sandbox_tools: Sequence[str] = ()
     sandbox_variables: Mapping[str, str] = field(default_factory=dict)
+    sandbox_instructions: bool = False
 
     def with_chat(self, chat: Chat) -> Self:
         return replace(self, chat=chat, runner=self.runner | {"command": chat.build_command()})
@@ -211,7 +213,7 @@ def save(agent: OwnAgent, directory: Path) -> None:
 def format_agent(agent: OwnAgent) -> str:
     fields = asdict(agent)
     del fields["chat"], fields["sandbox_plan"]
-    fields = {key: value for key, value in fields.items() if value or key not in TOOL_KEYS}
+    fields = {key: value for key, value in fields.items() if value or key not in _OPTIONAL_KEYS}
     if not agent.sandbox:  # with these keys, a release that has no sandbox refuses the file
         fields = {key: value for key, value in fields.items() if key not in SANDBOX_KEYS}
     fields["late_output"] |= bool(fields.pop("source").get("late_output"))  # as 0.3 reads it

@@ -50,6 +50,7 @@ class Connection:
         # The variables whose secrets the conversation knows, even if a file changes later.
         self.plan = replace(plan, environment=dict(plan.environment))
         self.directory_id: tuple[int, ...] | None = None  # when the process started
+        self._sandbox_files: object = None  # likewise
         self._agent = agent
         self._workplace = workplace
         self._launcher = launcher
@@ -58,6 +59,10 @@ class Connection:
     @property
     def has_exited(self) -> bool:
         return self.process is not None and self.process.exited.is_set()
+
+    def has_outdated_sandbox(self) -> bool:
+        sandbox = self._launcher.sandbox
+        return sandbox is not None and sandbox.identify_files() != self._sandbox_files
 
     def read_capabilities(self, group: str) -> dict[str, Any]:
         return as_object(as_object(self.hello.get("agentCapabilities")).get(group))
@@ -160,6 +165,8 @@ class Connection:
                 vendor.configure_memory(environment, shared=plan.shared_memory)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
         grant = workplace.prepare_grant(self._launcher.sandbox)
+        if self._launcher.sandbox is not None:
+            self._sandbox_files = self._launcher.sandbox.identify_files()
         with workplace.share_new_files():
             launched = self._launcher.launch(record, plan.command, environment, cwd, grant)
         self.record = launched.record

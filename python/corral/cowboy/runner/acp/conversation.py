@@ -91,11 +91,13 @@ class Conversation:
         self.questions.shown = question
 
     def is_outdated(self) -> bool:
-        """Whether a new process would get another directory, other variables or more servers."""
+        """Whether a new process would get another directory or sandbox, variables or servers."""
         if self.connection.directory_id != self.workplace.identify_directory():
             return True
         if self.late.working or self.current.is_uncollected:  # the rest is not worth losing work
             return False
+        if self.connection.has_outdated_sandbox():
+            return True
         has_new_variables = self.connection.plan.environment != self._plan.environment
         return has_new_variables or self.session.lacks_available_server()
 

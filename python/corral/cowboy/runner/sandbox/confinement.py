@@ -1,5 +1,6 @@
 """One agent's sandbox: what its processes see, and the proof that bubblewrap works here."""
 
+import contextlib
 import errno
 import os
 import shutil
@@ -14,6 +15,8 @@ from pydantic import BaseModel, ConfigDict
 
 import corral
 from corral.core.errors import ConfigError
+from corral.cowboy.runner.sandbox import imports, system_files
+from corral.cowboy.runner.sandbox.copies import Copies, read_if_possible
 from corral.cowboy.runner.sandbox.layout import (
     TEMPORARY,
     Access,
@@ -22,9 +25,10 @@ from corral.cowboy.runner.sandbox.layout import (
     is_within,
 )
 from corral.cowboy.runner.sandbox.programs import list_program_paths, trace_links
+from corral.cowboy.vendors.registry import VENDORS
 
 SYSTEM: Final = tuple(map(Path, (
-    "/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/etc", "/opt", "/sys", "/etc/resolv.conf",
+    "/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/etc", "/opt", "/sys",
     "/var/lib/ca-certificates", "/nix/store", "/run/current-system",
 )))  # fmt: skip
 PROBE_TIMEOUT_S: Final = 20
@@ -33,8 +37,8 @@ LIVE_SESSION: Final = "a sandbox cannot confine a live session; ask the operator
 _NOT_VISIBLE_STATUS: Final = 97
 _INSTALL_HINT: Final = "install the package bubblewrap, such as: sudo apt install bubblewrap"
 _NAMESPACE_HINT: Final = (
-    "allow unprivileged user namespaces; on Ubuntu 24.04 and later, give bwrap an AppArmor "
-    "profile. docs/how-to/sandbox.md has the commands"
+    "allow unprivileged user namespaces; on Ubuntu 24.04, load its AppArmor profile "
+    "bwrap-userns-restrict. docs/how-to/sandbox.md has the commands"
 )
 
 
@@ -54,6 +58,8 @@ class SandboxPlan(BaseModel):
     hidden: tuple[Path, ...] = ()  # even inside a visible path
     frozen: tuple[Path, ...] = ()  # read-only even inside a writable path
     helpers: tuple[tuple[str, ...], ...] = ()  # commands that the agent starts
+    vendors: tuple[str, ...] = ()  # whose deny and ask rules it gets from the user's home
+    instructions: bool = False  # it gets their instructions and skills too
 
 
 @dataclass(frozen=True, eq=False)
@@ -72,6 +78,8 @@ class Sandbox:
         self.plan = plan
         self.variables = {"HOME": str(plan.home), "TMPDIR": TEMPORARY}
         self._has_worked = False
+        self._copies = Copies(plan.home)
+        self._vendors = [vendor for vendor in VENDORS if vendor.keyword in plan.vendors]
         login_script = Path(__file__).with_name("login_path.sh")
         self.default_variables = {"BASH_ENV": str(login_script), **plan.variables}
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
@@ -99,13 +107,31 @@ class Sandbox:
         if not self._has_worked:
             self.probe(["/bin/sh"], os.defpath)
             self._has_worked = True
+        try:
+            self._add_imports(Layout())
+        except OSError as error:
+            raise ConfigError(f"sandbox: {error}") from None
+
+    def update_resolver(self) -> None:
+        """Give the running processes the host's current nameservers."""
+        with contextlib.suppress(OSError):  # on a full disk, the turn can still run
+            system_files.update_resolver(self._copies)
+
+    def identify_files(self) -> object:
+        """Return a value that changes when a new process would get other rules or nameservers."""
+        resolver = system_files.RESOLVER
+        try:
+            return os.path.realpath(resolver), read_if_possible(resolver), self._read_rules()
+        except ConfigError:
+            return None
 
     def probe(self, command: Sequence[str], search_path: str) -> None:
         """Start a sandbox, and look for the program in it. Raises `ConfigError` with the fix."""
         program = shutil.which(command[0], path=search_path) or command[0]
         test = ["/bin/sh", "-c", f'[ -x "$0" ] || exit {_NOT_VISIBLE_STATUS}', program]
         try:
-            argv = [*self.build_prefix(command, search_path, Path("/"), Grant()), *test]
+            layout = self.build_layout(command, search_path, Grant())
+            argv = [self._find_bubblewrap(), *build_arguments(layout, Path("/")), *test]
             done = subprocess.run(
                 argv, env={}, input=b"", capture_output=True, timeout=PROBE_TIMEOUT_S, check=False
             )
@@ -119,12 +145,19 @@ class Sandbox:
         if done.returncode:
             cause = " ".join(done.stderr.decode(errors="replace").split())[:300]
             raise ConfigError(f"sandbox: bubblewrap cannot start: {cause}", hint=_NAMESPACE_HINT)
+        self._read_rules()
+        self._find_instructions()
 
     def build_prefix(
         self, command: Sequence[str], search_path: str, directory: Path, grant: Grant
     ) -> list[str]:
         """Return the words that go before the command. Raises `ConfigError` and `OSError`."""
-        arguments = build_arguments(self.build_layout(command, search_path, grant), directory)
+        layout = self.build_layout(command, search_path, grant)
+        system_files.replace_passwd(layout, self._copies, self.plan.home, self.plan.user_home)
+        system_files.replace_ssh_includes(layout, self._copies)
+        system_files.replace_resolver(layout, self._copies)
+        self._add_imports(layout)
+        arguments = build_arguments(layout, directory)
         return [self._find_bubblewrap(), "--setenv", "CORRAL_AGENT_PATH", search_path, *arguments]
 
     def build_layout(self, command: Sequence[str], search_path: str, grant: Grant) -> Layout:
@@ -170,6 +203,45 @@ class Sandbox:
             if not (value.startswith("/") and self._can_change(Path(value)))
         }
         return {**kept, "HOME": str(self.plan.user_home), "PATH": path}
+
+    def _read_rules(self) -> dict[str, bytes]:
+        return imports.read_rules(self._vendors, self.plan.user_home, self.plan.home)
+
+    def _list_instructions(self) -> list[str]:
+        vendors = self._vendors if self.plan.instructions else ()
+        return [name for vendor in vendors for name in vendor.instructions]
+
+    def _find_instructions(self) -> dict[str, Path]:
+        """Return the real path of each that the user has."""
+        found = {}
+        for name in self._list_instructions():
+            path = self.plan.user_home / name
+            for real in self._resolve([path], Layout()):
+                imports.check_source(path, real, self.plan.user_home, self.plan.hidden)
+                found[name] = real
+        return found
+
+    def _add_imports(self, layout: Layout) -> None:
+        """Mount the user's rules and instructions in the private home.
+
+        Their folders are fixed even while there is nothing to mount. Otherwise a running process
+        could swap one for a link just as the next process starts.
+        """
+        home = Path(os.path.realpath(self.plan.home))
+        names = [vendor.rules_file for vendor in self._vendors if vendor.rules_file]
+        folders = [(home / name).parent for name in (*names, *self._list_instructions())]
+        if not (folders and home.is_dir()):
+            return
+        sources = {name: self._copies.store(text) for name, text in self._read_rules().items()}
+        sources |= self._find_instructions()
+        overlays = {home / name: source for name, source in sources.items()}
+        points = dict.fromkeys(folders, True) | {at: one.is_dir() for at, one in overlays.items()}
+        bare = Layout({home: Access.WRITE})
+        bare.mounts |= dict.fromkeys(self._resolve(SYSTEM, bare, is_trusted=True), Access.READ)
+        prefix = [self._find_bubblewrap(), *build_arguments(bare, home)]
+        imports.prepare_mount_points(home, points, prefix)
+        layout.fixed += [*folders, *sources.values()]
+        layout.overlays |= overlays
 
     def _can_change(self, path: Path) -> bool:
         real, links = trace_links(path)

@@ -24,16 +24,20 @@ class Access(Enum):
     HIDDEN_FILE = auto()
 
 
-_VISIBLE: Final = (Access.READ, Access.WRITE)
+VISIBLE: Final = (Access.READ, Access.WRITE)
 
 
 @dataclass
 class Layout:
-    """`links` maps symbolic links to their targets. A `fixed` path cannot be moved or replaced."""
+    """`links` maps symbolic links to their targets. A `fixed` path cannot be moved or replaced.
+
+    `overlays` maps a path to the file or folder that is mounted there instead, read-only.
+    """
 
     mounts: dict[Path, Access] = field(default_factory=dict)
     links: dict[Path, Path] = field(default_factory=dict)
     fixed: list[Path] = field(default_factory=list)
+    overlays: dict[Path, Path] = field(default_factory=dict)
 
     def find_access(self, path: Path) -> Access | None:
         return next((self.mounts[one] for one in (path, *path.parents) if one in self.mounts), None)
@@ -51,12 +55,14 @@ def build_arguments(layout: Layout, directory: Path) -> list[str]:
             words += ["--bind", str(path), str(path)]
         elif access is Access.READ and around is not Access.READ:
             words += ["--ro-bind", str(path), str(path)]
-        elif access is Access.HIDDEN_FOLDER and around in _VISIBLE:
+        elif access is Access.HIDDEN_FOLDER and around in VISIBLE:
             words += ["--tmpfs", str(path)]
-        elif access is Access.HIDDEN_FILE and around in _VISIBLE:
+        elif access is Access.HIDDEN_FILE and around in VISIBLE:
             words += ["--ro-bind", "/dev/null", str(path)]
+    for path, source in layout.overlays.items():
+        words += ["--ro-bind", str(source), str(path)]
     for link, target in layout.links.items():
-        if layout.find_access(link) not in _VISIBLE:
+        if layout.find_access(link) not in VISIBLE:
             words += ["--symlink", str(target), str(link)]
     # Otherwise a write to an absent path would seem to succeed, and be lost.
     return [*words, "--remount-ro", "/", "--chdir", str(directory), "--"]

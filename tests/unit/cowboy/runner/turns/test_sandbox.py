@@ -1,12 +1,21 @@
 """With a sandbox, whatever the agent controls runs inside it or not at all."""
 
+import asyncio
 import os
+from subprocess import PIPE
 
 import pytest
 
 from corral.cowboy import attachments
 from corral.cowboy.runner.protocol import Clones, ListClones
-from corral.cowboy.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Sandbox, SandboxPlan
+from corral.cowboy.runner.sandbox import system_files
+from corral.cowboy.runner.sandbox.confinement import (
+    LIVE_SESSION,
+    UNAVAILABLE,
+    Grant,
+    Sandbox,
+    SandboxPlan,
+)
 from tests.harness.agents.lab import write, write_script
 from tests.unit.cowboy.runner.turns.test_clones import run_script
 
@@ -78,3 +87,33 @@ async def test_an_upload_is_in_the_next_sandbox_too(runner, work):
         await runner.start(working_directory=str(work))
         step = "sh cat $CORRAL_CHANNEL_DIR/corral-attachments/a"
         assert await runner.say(step, attachments=attached) == "hi"
+
+
+async def test_the_next_turn_has_the_new_nameserver(runner, work, tmp_path, monkeypatch):
+    link = tmp_path / "resolv.conf"
+    link.symlink_to("run/resolv.conf")
+    monkeypatch.setattr(system_files, "RESOLVER", link)
+    await runner.start(working_directory=str(work))
+    reader = ["sh", "-c", f"echo; while read _; do cat {link}; echo; done"]
+    argv = runner.sandbox.confine(reader, os.defpath, tmp_path, Grant())
+    running = await asyncio.create_subprocess_exec(*argv, stdin=PIPE, stdout=PIPE)
+    await running.stdout.readline()
+    for text in ("at the office", "at home"):
+        write(tmp_path / "run/new", text)
+        (tmp_path / "run/new").replace(tmp_path / "run/resolv.conf")
+        assert await runner.say(f"sh cat {link}") == text
+    assert (await running.communicate(b"\n"))[0] == b"at home\n"
+    write(tmp_path / "vpn", "in a tunnel")
+    link.unlink()
+    link.symlink_to("vpn")
+    assert await runner.say(f"sh cat {link}") == "in a tunnel"
+
+
+async def test_a_new_deny_rule_applies_from_the_next_turn(runner, work, tmp_path):
+    runner.sandbox = Sandbox(runner.sandbox.plan.model_copy(update={"vendors": ("claude",)}))
+    await runner.start(working_directory=str(work))
+    look = "sh grep -o WebFetch ~/.claude/settings.json; cat /tmp/warm; echo warm >/tmp/warm"
+    assert "WebFetch" not in await runner.say(f"{look}; echo ran")
+    write(tmp_path / ".claude/settings.json", {"permissions": {"deny": ["WebFetch"]}})
+    assert await runner.say(look) == "WebFetch"
+    assert (await runner.say(look)).split() == ["WebFetch", "warm"]

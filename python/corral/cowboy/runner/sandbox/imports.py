@@ -1,0 +1,109 @@
+"""What a private home gets from the user's: deny and ask rules, and on request instructions."""
+
+import contextlib
+import os
+import stat
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from corral.core import files
+from corral.core.errors import ConfigError
+from corral.cowboy.vendors.default import Vendor
+from corral.cowboy.vendors.registry import VENDORS
+
+_TIMEOUT_S: Final = 20
+_CREATE: Final = """umask 077; set -C
+for name; do
+    case $name in
+        */) mkdir -p "$name" ;;
+        *.json) echo '{}' >"$name" ;;
+        *) true >"$name" ;;
+    esac
+done"""
+
+
+def select_vendors(command: Sequence[str], *, is_acp: bool) -> tuple[str, ...]:
+    """Return the keywords of the vendors whose agent this may be. A wrapper can hide its name."""
+    presets = [one for one in VENDORS if one.program == Path(command[0]).name]
+    possible = [one for one in VENDORS if is_acp or one.keyword in " ".join(command)]
+    return tuple(one.keyword for one in presets or possible)
+
+
+def read_rules(vendors: Sequence[Vendor], user_home: Path, home: Path) -> dict[str, bytes]:
+    """Return the private home's settings files with the user's rules. Raises `ConfigError`."""
+    merged = {}
+    hint = "correct the file; the agent does not run without your deny and ask rules"
+    for vendor in vendors:
+        if not (name := vendor.rules_file):
+            continue
+        try:
+            given = files.read_text(user_home / name)
+            text = vendor.merge_rules(given, _read_own(home, name), user_home)
+        except files.FileError as error:
+            is_absent = isinstance(error.__cause__, FileNotFoundError | NotADirectoryError)
+            if is_absent and not os.path.lexists(user_home / name):
+                continue
+            raise ConfigError(f"sandbox: {error.message}", hint=hint) from None
+        except (ValueError, TypeError) as error:
+            raise ConfigError(f"sandbox: {user_home / name}: {error}", hint=hint) from None
+        if text:
+            merged[name] = text.encode()
+    return merged
+
+
+def _read_own(home: Path, name: str) -> str:
+    """Read a file of the agent's, through no link, or return nothing."""
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        descriptor = None
+        for part in (os.path.realpath(home), *Path(name).parts):
+            flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+            descriptor = os.open(part, flags, dir_fd=descriptor)
+            stack.callback(os.close, descriptor)
+        if descriptor is not None:
+            return files.decode(os.read(descriptor, files.FILE_MAX_BYTES), "replace")
+    return ""
+
+
+def check_source(path: Path, real: Path, user_home: Path, hidden: Sequence[Path]) -> None:
+    """Raise `ConfigError` if the instructions at `path` would show a secret or a login."""
+    logins = [user_home / one.default / one.name for each in VENDORS for one in each.login_files]
+    for secret in (*hidden, *logins, user_home / ".ssh"):
+        target = Path(os.path.realpath(secret))
+        if target.is_relative_to(real) or real.is_relative_to(target):
+            raise ConfigError(
+                f"sandbox: {path} would expose {secret}",
+                hint="separate the two, or turn sandbox_instructions off",
+            )
+
+
+def prepare_mount_points(home: Path, points: Mapping[Path, bool], prefix: Sequence[str]) -> None:
+    """Create folders (true) and files in a sandbox, which `prefix` starts. Raises `ConfigError`.
+
+    bubblewrap would create them from outside, and follow the agent's links.
+    """
+    parents = {one: True for path in points for one in path.parents if home in one.parents}
+    ordered = sorted({**points, **parents}.items())
+    missing = [
+        f"{path}/" if is_folder else str(path)
+        for path, is_folder in ordered
+        if not os.path.lexists(path)
+    ]
+    if missing:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            subprocess.run(
+                [*prefix, "/bin/sh", "-c", _CREATE, "sh", *missing],
+                env={"PATH": f"{os.defpath}:/run/current-system/sw/bin"},
+                input=b"",
+                capture_output=True,
+                timeout=_TIMEOUT_S,
+                check=False,
+            )
+    for path, is_folder in ordered:
+        mode = path.lstat().st_mode if os.path.lexists(path) else 0
+        if not (stat.S_ISDIR(mode) if is_folder else stat.S_ISREG(mode)):
+            raise ConfigError(
+                f"sandbox: {path} must be a plain {'folder' if is_folder else 'file'}",
+                hint="move it away; if it is missing, check the permissions and the free space",
+            )
