@@ -112,7 +112,7 @@ async def test_the_next_turn_has_the_new_nameserver(runner, work, tmp_path, monk
 async def test_a_new_deny_rule_applies_from_the_next_turn(runner, work, tmp_path):
     runner.sandbox = Sandbox(runner.sandbox.plan.model_copy(update={"vendors": ("claude",)}))
     await runner.start(working_directory=str(work))
-    look = "sh grep -o WebFetch ~/.claude/settings.json; cat /tmp/warm; echo warm >/tmp/warm"
+    look = "sh grep -o WebFetch ~/.claude/settings.json; cat $TMPDIR/warm; echo warm >$TMPDIR/warm"
     assert "WebFetch" not in await runner.say(f"{look}; echo ran")
     write(tmp_path / ".claude/settings.json", {"permissions": {"deny": ["WebFetch"]}})
     assert await runner.say(look) == "WebFetch"
