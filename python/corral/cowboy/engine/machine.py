@@ -232,6 +232,8 @@ class TurnMachine:
         if turn is None:
             return
         if phase == waits.STARTED:
+            self.turns.mark_changed(turn)
+            turn.started_at_ms = self.batch.now_ms  # so the next runner does not count the wait
             self.turns.end_wait(turn)
         else:
             self.turns.waits[turn.row] = waits.parse_wait(phase)

@@ -71,6 +71,7 @@ def test_a_wake_waits_until_its_session_is_shown_it():
     for phase in ("busy", "started"):
         world.driver.on_runner_event(Progress(turn.id, 1, b"", b"", phase=phase))
         assert pass_second(world) == [phase]
+    assert world.turn(turn.entry).started_at_ms == world.clock.wall_ms()
 
 
 def test_a_newcomer_does_not_overtake_a_refused_turn():
