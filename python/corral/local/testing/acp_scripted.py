@@ -7,6 +7,7 @@ The first word of a prompt selects the behaviour:
     history       reply with the session's earlier prompts
     wait FILE     stream a word, then run a tool until STATE_DIR/FILE exists
     think MS      reply after MS milliseconds
+    delayed MS …  do … after MS milliseconds
     picture       reply with an image
     fail [TEXT]   return a JSON-RPC error; with TEXT, after a first sentence
     explain NAME  write a sentence, then like `run`
@@ -292,6 +293,10 @@ class ScriptedAgent:
         printed, _ = await process.communicate()
         await self._update("tool_call_update", toolCallId="sh", status="completed")
         await self._say(printed.decode().strip())
+
+    async def _do_delayed(self, delay_ms: str, *words: str) -> None:
+        await asyncio.sleep(int(delay_ms) / 1000)
+        await self._behave(" ".join(words))
 
     async def _do_read(self, path: str) -> None:
         call = {"toolCallId": path, "title": "Read", "kind": "read", "locations": [{"path": path}]}
