@@ -8,28 +8,15 @@ let
   gateway = import ../gateway/derived.nix { inherit lib config; };
   postgresql = import ../common/postgresql.nix { inherit lib config; };
 
-  # Defaults for an agent behind this host's gateway. The timeouts outlast the runner's, so that
-  # the runner reports first. An explicit value in `settings` still applies.
+  # Defaults for an agent behind this host's gateway. Its limits come from its card.
   gatewayDefaults =
     url:
     let
       served = lib.findFirst (agent: lib.elem url (gateway.urls agent.name)) null (
         lib.optionals config.services.a2a-gateway.enable (lib.attrValues gateway.agents)
       );
-      derive =
-        ours: theirs:
-        let
-          limit = gateway.timeout theirs served;
-        in
-        if limit != null && cfg.settings.${ours} == null then lib.max 600 (limit + 60) else null;
     in
-    lib.optionalAttrs (served != null) (withoutNulls {
-      answer_max_bytes = 16777216;
-      description = if served.description == "" then null else served.description;
-      prompt_max_bytes = if gateway.isLiveSession served then 7168 else null;
-      task_timeout_s = derive "task_timeout_s" "turn_timeout_s";
-      input_wait_timeout_s = derive "input_wait_timeout_s" "approval_timeout_s";
-    });
+    lib.optionalAttrs (served != null && served.description != "") { inherit (served) description; };
 in
 rec {
   user = "a2a-bridge";

@@ -51,12 +51,12 @@ let
       budget.example.runs = 100;
       idempotent.keepDefault = true;
       reconcile.keepDefault = true;
-      answer_max_bytes.note = "An agent behind the local gateway gets 16 MiB.";
-      prompt_max_bytes.note = "Unset: 7168 for a live session behind the local gateway.";
-      input_wait_timeout_s.note = "Unset: as for `task_timeout_s`, from `approval_timeout_s`.";
+      answer_max_bytes.note = "An agent behind a gateway gets 16 MiB.";
+      prompt_max_bytes.note = "Unset: the limit in a gateway's card, such as 7168 for a live session.";
+      input_wait_timeout_s.note = "Unset: the value in `settings`, or else what a gateway's card allows.";
       task_timeout_s.description = ''
         Timeout of one task. Unset: the value in `settings`. If that is unset too, an agent behind
-        the local gateway gets its turn timeout plus 60 s, and at least 600 s.
+        a gateway is limited by its own `turn_timeout_s`.
       '';
     }
     // {

@@ -166,8 +166,17 @@ rec {
     in
     used.${name} or schemas.runners.${used.kind}.${name}.default or null;
 
-  isLiveSession =
-    agent: source: (topology.agents.${agent}.sources.${source}.runner or noRunner).kind == "tamq";
+  # The size of the largest message that a source accepts, or null for the default.
+  contentLimit =
+    agent: source:
+    let
+      used = topology.agents.${agent}.sources.${source} or { };
+      wakeLimit = 7168;
+    in
+    if (used.runner or noRunner).kind == "tamq" then
+      lib.min wakeLimit (used.content_max_bytes or wakeLimit)
+    else
+      used.content_max_bytes or null;
 
   # Whether live sessions of the agent's user answer.
   wakes =

@@ -40,7 +40,6 @@ rec {
 
   inherit (cowboy) redisClient;
   timeout = name: agent: cowboy.timeout name agent.name agent.source;
-  isLiveSession = agent: cowboy.isLiveSession agent.name agent.source;
   sourceOf = agent: cowboy.topology.agents.${agent.name}.sources.${agent.source} or { };
   isAcp = agent: ((sourceOf agent).runner.kind or null) == "acp";
   hasScheduleTool = agent: (sourceOf agent).schedule_tool or false && isAcp agent;
@@ -61,6 +60,7 @@ rec {
       skills = lib.mapNullable (map (skill: removeAttrs skill [ "_module" ])) options.skills;
       turn_timeout_s = timeout "turn_timeout_s" options;
       approval_timeout_s = timeout "approval_timeout_s" options;
+      prompt_max_bytes = cowboy.contentLimit options.name options.source;
       schedule_tool = if hasScheduleTool options then true else null;
       shared_files = if isAcp options then true else null;
     };

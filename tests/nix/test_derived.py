@@ -78,28 +78,29 @@ def test_postgresql_must_be_15_or_later(version, refusals):
         'kind = "exec"; command = [ "x" ]; turn_timeout_s = 7200;',
     ],
 )
-def test_the_bridge_waits_longer_than_the_turn(runner):
+def test_the_agents_limits_go_into_the_card_only(runner):
     bridge, gateway, source = files(runner)
     assert gateway["agents"]["a"]["turn_timeout_s"] == source.runner.turn_timeout_s
-    assert bridge["agents"]["a"]["task_timeout_s"] == source.runner.turn_timeout_s + 60
+    assert "task_timeout_s" not in bridge | bridge["agents"]["a"]
+    limit = gateway["agents"]["a"].get("prompt_max_bytes", source.content_max_bytes)
+    assert limit == source.content_limit_bytes
     assert gateway["agents"]["a"].get("schedule_tool", False) == (source.runner.kind == "acp")
 
 
 @pytest.mark.parametrize(
     ("runner", "bridge_setting", "question_s", "wait_s"),
     [
-        ("", "settings = { }", 43_200, 43_260),
-        ("approval_timeout_s = 900;", "settings = { }", 900, 960),
+        ("", "settings = { }", 43_200, None),
+        ("approval_timeout_s = 900;", "settings = { }", 900, None),
         ("", "settings.input_wait_timeout_s = 90", 43_200, 90),
         ("", "agents.a.input_wait_timeout_s = 90", 43_200, 90),
     ],
 )
-def test_the_wait_for_an_answer_is_derived_unless_set(runner, bridge_setting, question_s, wait_s):
+def test_the_wait_for_an_answer_is_the_cards_unless_set(runner, bridge_setting, question_s, wait_s):
     more = f"services.a2a-bridge.{bridge_setting};"
     bridge, gateway, _ = files(f'preset = "codex"; {runner}', more)
     assert gateway["agents"]["a"]["approval_timeout_s"] == question_s
-    assert (bridge | bridge["agents"]["a"])["input_wait_timeout_s"] == wait_s
-    assert bridge["agents"]["a"]["task_timeout_s"] == 3_660
+    assert (bridge | bridge["agents"]["a"]).get("input_wait_timeout_s") == wait_s
 
 
 @pytest.mark.parametrize("scope", ["settings", "agents.a"])

@@ -13,6 +13,7 @@ from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, Classified, Ignored, Mention, Refusal
 
 KEYS_MAX: Final = 10_000  # buckets and cached verdicts; the oldest are evicted
+PROMPT_DEFAULT_BYTES: Final = 128 * 1024
 PROMPT_SAFE_BYTES: Final = 7_168  # what a live session accepts, the smallest known limit
 UNLISTED_SENDER: Final = "sender_not_on_list"
 UNLISTED_ROOM: Final = "room_not_on_list"

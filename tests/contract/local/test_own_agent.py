@@ -127,12 +127,13 @@ def test_an_agents_bridge_setting_keeps_its_others_and_the_other_agents(reachabl
     assert (agents["scout"].budget.runs, agents["scout"].idempotent) == (5, True)
 
 
-def test_the_bridge_learns_the_prompt_limit_of_a_live_session(reachable):
+def test_the_gateway_learns_the_prompt_limit_of_a_live_session(reachable):
     def read_limit():
         stack = BridgeStack(bridge_up.parse(["--dir", str(reachable / "up")]))
-        return stack.settings.agents["scout"].prompt_max_bytes
+        served = json.loads(stack.side.front.config_file.read_bytes())["agents"]
+        return served["scout"]["prompt_max_bytes"]
 
-    assert read_limit() is None
+    assert read_limit() > 7168
     file = reachable / "up/agents/config/scout/sources.json"
     config = json.loads(file.read_text())
     config["sources"]["a2a"]["runner"] = {"kind": "tamq", "repo": "shop", "socket": "/tamq.sock"}

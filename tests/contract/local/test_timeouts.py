@@ -1,4 +1,4 @@
-"""`corral up` derives the other timeouts from the agent's, and the doctors report a conflict."""
+"""Unset timeouts follow the agent's, and the doctors report a conflict."""
 
 import json
 
@@ -20,17 +20,17 @@ BOTH = {"task_timeout_s": 90, "input_wait_timeout_s": 80}
 @pytest.mark.parametrize(
     ("table", "bridge", "gateway", "expected", "warnings"),
     [
-        ({}, {}, {}, (3_660, 43_260, DAY_S, DAY_S), 0),
+        ({}, {}, {}, (None, None, DAY_S, DAY_S), 0),
         (
             {"turn_timeout_s": 100_000, "approval_timeout_s": DAY_S},
             {},
             {},
-            (100_060, 86_460) * 2,
+            (None, None, 100_060, 86_460),
             0,
         ),
         ({}, BOTH, {}, (90, 80, DAY_S, DAY_S), 2),
         ({}, {"agents": {"scout": BOTH}}, {}, (90, 80, DAY_S, DAY_S), 2),
-        ({}, {}, {"task_timeout_s": 70, "input_timeout_s": 60}, (3_660, 43_260, 70, 60), 2),
+        ({}, {}, {"task_timeout_s": 70, "input_timeout_s": 60}, (None, None, 70, 60), 2),
     ],
 )
 def test_unset_timeouts_follow_the_agent(
@@ -43,7 +43,7 @@ def test_unset_timeouts_follow_the_agent(
     )
     front = GatewaySettings(**json.loads(stack.side.front.config_file.read_bytes()))
     target = service.agent_targets(stack.settings)["scout"]
-    in_bridge = target.task_timeout_s, target.input_wait_timeout_s
+    in_bridge = [None if name in target.unset else getattr(target, name) for name in BOTH]
     assert (*in_bridge, front.limits.task_timeout_s, front.limits.input_timeout_s) == expected
 
     served = build_card("scout", "/", retention_s=DAY_S, profile=front.profile("scout"))

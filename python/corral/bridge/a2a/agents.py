@@ -18,6 +18,7 @@ from corral.bridge.a2a.errors import FULL_CODE, INVALID_PARAMS_CODE, TOO_LARGE_C
 from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.a2a.target import Target
+from corral.bridge.limits import PROMPT_DEFAULT_BYTES
 from corral.bridge.ports import AuthFailed, Refused, Task, TaskGone, TaskView, Unreachable
 from corral.core.clock import Clock, SystemClock
 from corral.core.wire.a2a import IDEMPOTENT_URI
@@ -30,7 +31,7 @@ COST_POLL_S: Final = 0.1
 class HttpAgents:
     """Implements `corral.bridge.ports.Agents` over HTTP. Belongs to one event loop.
 
-    `card` keeps each agent's largest prompt in `prompt_limits`, if its card has one.
+    `card` keeps each agent's largest prompt in `prompt_limits`, if that is below the default.
     Raises `ConfigError` if a target's URL is invalid.
     """
 
@@ -54,8 +55,9 @@ class HttpAgents:
         """
         endpoint = await self._rpc.endpoint(agent)
         if isinstance(endpoint, Endpoint):
-            if endpoint.card.prompt_max_bytes:
-                self._prompt_limits[agent] = endpoint.card.prompt_max_bytes
+            limit = endpoint.card.prompt_max_bytes
+            if limit and limit < PROMPT_DEFAULT_BYTES:
+                self._prompt_limits[agent] = limit
             else:
                 self._prompt_limits.pop(agent, None)
             enabled = self._rpc.target(agent).idempotent

@@ -1,7 +1,7 @@
 """Stage 4 of intake, compose: build the request with its quote, files, context and history."""
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from corral.bridge.context_keys import ContextKey
 from corral.bridge.incoming import UNTRUSTED, Mention
@@ -12,11 +12,9 @@ from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.intake.recipients import Recipient, Via
 from corral.bridge.intake.visibility import Reader
 from corral.bridge.ledger.conversations import Link
-from corral.bridge.limits import PROMPT_SAFE_BYTES, Policy, RoomRules
+from corral.bridge.limits import PROMPT_DEFAULT_BYTES, PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
 from corral.bridge.matrix.messages import OUR_ID, SEPARATE, is_question
-
-PROMPT_DEFAULT_BYTES: Final = 128 * 1024
 
 
 class PromptBuilder:

@@ -20,7 +20,6 @@ from urllib.parse import quote
 import asyncpg
 
 from corral.bridge.appservice import registration
-from corral.bridge.intake.prompts import PROMPT_DEFAULT_BYTES
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
 from corral.core.errors import ConfigError
@@ -158,10 +157,7 @@ class BridgeStack:
         }
         agents = dict({AGENT_NAME: echo} if self.options.agents is None else self.options.agents)
         if self.side is not None:
-            for name, entry in self.side.front.agent_entries().items():
-                agents[name] = entry | self.side.front.derive_timeouts(name, self.options.settings)
-                if (limit := self.side.read_prompt_limit(name)) < PROMPT_DEFAULT_BYTES:
-                    agents[name] = {**agents[name], "prompt_max_bytes": limit}
+            agents |= self.side.front.agent_entries()
         if self.options.a2a:
             agents[A2A_NAME] = self.options.a2a
         epoch = "epoch" if self.options.synapse_database == "sqlite" else "reject"

@@ -11,7 +11,6 @@ from urllib.parse import quote
 
 import aiohttp
 
-from corral.core.wire.a2a import TIMEOUT_MARGIN_S
 from corral.cowboy.config import parse_sources
 from corral.local.servers import config_files
 from corral.local.servers.redis import check_socket_path, write_private
@@ -22,10 +21,6 @@ from corral.local.stack.topology import base_environment
 GATEWAY: Final = "gateway"
 CLIENT: Final = "bridge"
 SOURCE: Final = "a2a"
-BRIDGE_TIMEOUT_OF: Final = {
-    "turn_timeout_s": "task_timeout_s",
-    "approval_timeout_s": "input_wait_timeout_s",
-}
 
 
 class Front:
@@ -51,7 +46,6 @@ class Front:
             write_private(self.token_file, secrets.token_urlsafe(24) + "\n")
         self.config_file = self.folder / "gateway.json"
         config = self._config(deployment)
-        self._served = config["agents"]
         config_files.write(self.config_file, config | dict(settings or {}))
 
     def _config(self, deployment: AgentStack) -> dict[str, Any]:
@@ -64,7 +58,10 @@ class Front:
                 "password_file": str(file), "source": SOURCE, "description": description,
             }  # fmt: skip
             sources = parse_sources(json.dumps(topology.sources[agent])).sources
-            agents[agent] |= sources[SOURCE].runner.model_dump(include=set(BRIDGE_TIMEOUT_OF))
+            agents[agent] |= sources[SOURCE].runner.model_dump(
+                include={"turn_timeout_s", "approval_timeout_s"}
+            )
+            agents[agent]["prompt_max_bytes"] = sources[SOURCE].content_limit_bytes
             if sources[SOURCE].schedule_tool and sources[SOURCE].runner.kind == "acp":
                 agents[agent]["schedule_tool"] = True
             if sources[SOURCE].runner.kind == "acp":
@@ -92,15 +89,6 @@ class Front:
                 "idempotent": True,
             }
             for agent in self.agents
-        }
-
-    def derive_timeouts(self, agent: str, bridge: Mapping[str, Any]) -> dict[str, int]:
-        """Return the agent's timeouts for the bridge, except those that its settings have."""
-        served = self._served[agent]
-        return {
-            derived: served[own] + TIMEOUT_MARGIN_S
-            for own, derived in BRIDGE_TIMEOUT_OF.items()
-            if own in served and derived not in bridge
         }
 
     def service(self) -> Service:
