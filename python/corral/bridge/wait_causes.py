@@ -40,7 +40,9 @@ TEXTS: Final[Mapping[str, str]] = {
 def compose_notice(cause: str, left_s: float | None, *, was_sent: bool) -> str:
     """Say what a request waits for, what happens next, and for how long if that is known."""
     limit = "" if left_s is None else f" I wait for up to {format_limit(left_s)}."
-    if cause in {Cause.ANSWER, Cause.CANCEL}:
+    if cause == Cause.ANSWER:
+        return f"{TEXTS[cause]} I will pass it on if the agent is back before its question expires."
+    if cause == Cause.CANCEL:
         return f"{TEXTS[cause]} I will pass it on when the agent is back.{limit}"
     if cause != Cause.OFFLINE:
         outlook = "Your request runs as soon as it can."
