@@ -144,7 +144,9 @@ def test_without_root_one_line_names_the_command_that_installs(bare: Bare) -> No
     status, err = bare.run("test", "--full")
     assert status == 69
     tools = "chromium fonts-dejavu-core espeak-ng ffmpeg git gita python3-pkg-resources iproute2"
-    tools += " nix-bin openssl prometheus-alertmanager redis-tools socat systemd tmux"
+    tools += (
+        " nix-bin openssh-client openssl prometheus-alertmanager redis-tools socat systemd tmux"
+    )
     for_machines = "qemu-system-x86 qemu-utils mmdebstrap e2fsprogs busybox-static zstd lz4 python3"
     assert err.endswith(f"{install} python3-venv bubblewrap {tools} {for_machines}\n")
     assert err.count("\n") == 1

@@ -6,6 +6,7 @@
   gita,
   mkShell,
   nixfmt,
+  openssh,
   openssl,
   postgresql,
   python3,
@@ -22,6 +23,7 @@ mkShell {
     git
     gita
     nixfmt
+    openssh
     openssl
     postgresql
     python3

@@ -42,6 +42,7 @@ COMPUTED = {
     "gateway/doctor/checks.py: code": ["foreign_database", "database_unusable"],
     "overview/backup_commands.py: no code": ["*_fault"],
     "overview/lines.py: no code": [],
+    "overview/main.py: found.code": [],
     "tamq/cli/doctor.py: error.code": [f"tamq_{check}" for check in tamq._CHECKS],
 }
 # Only a command runs the checks in these, so no alert comes from them.

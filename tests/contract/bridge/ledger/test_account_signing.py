@@ -152,6 +152,7 @@ async def test_only_a_yes_in_a_terminal_replaces_keys(stub, deployment, monkeypa
         with os.fdopen(ours, "wb", 0) as keys, os.fdopen(theirs) as stdin:
             keys.write(typed)
             monkeypatch.setattr(cross_signing, "sys", Mock(stdin=stdin))
+            monkeypatch.setattr("corral.local.terminal.sys", cross_signing.sys)
             monkeypatch.setattr(cross_signing, "ANSWER_WAIT_S", wait_s)
             await cross_signing.settle_keys(deployment)
         return await stub.start_bridge()

@@ -35,6 +35,7 @@ in
   netcat = program "4.2" "nc";
   nftables = program "1.1" "nft";
   nginx = program "1.30" "nginx";
+  openssh = program "10.0p1" "ssh";
   openssl = program "3.6" "openssl";
   postgresql = program "17.7" "psql";
   procps = package "4.0";
