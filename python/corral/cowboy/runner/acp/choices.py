@@ -43,6 +43,13 @@ def escape(label: str) -> str:
     return re.sub(r"[\\`*<~$]|(?<!\w)_|_(?!\w)|\](?=\()|\A[#>+-]", r"\\\g<0>", make_visible(line))
 
 
+def format_name(name: str) -> str:
+    """Like `escape`, but prefer a code span: a message without markup shows its backslashes."""
+    escaped = escape(name)
+    fits_span = name.isprintable() and "`" not in name and len(name) <= LABEL_MAX_CHARS
+    return f"`{name}`" if fits_span and escaped != name else escaped
+
+
 def make_visible(text: str) -> str:
     """Escape control and bidirectional characters, which could make a command look like another."""
     return re.sub(r"[^\n\t -~]", lambda c: c[0] if c[0].isprintable() else ascii(c[0])[1:-1], text)

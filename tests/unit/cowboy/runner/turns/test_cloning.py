@@ -297,3 +297,8 @@ async def test_the_project_command_names_the_branch_that_is_checked_out(shop):
 async def test_rules_behind_a_link_that_the_runner_cannot_follow_are_named(shop, link):
     remarks = await shop.open(f"{PLAIN}; mkdir -p $(dirname {link}); ln -s ~/hidden {link}")
     assert f"the deny and ask rules in {RULES} (unreadable" in remarks
+
+
+async def test_a_name_that_looks_like_markdown_is_shown_without_backslashes(shop):
+    remarks = await shop.open(f"{PLAIN}; touch __init__.py notes~ plain_name 'x`*y*'")
+    assert r"(`__init__.py`, `notes~`, plain_name, x\`\*y\*)" in remarks

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
-from corral.cowboy.runner.acp.choices import escape
+from corral.cowboy.runner.acp.choices import escape, format_name
 from corral.cowboy.runner.acp.workspaces import git_settings
 from corral.cowboy.runner.acp.workspaces.bases import Base, Start
 from corral.cowboy.runner.acp.workspaces.fetching import FETCH, FetchError, FreshClone
@@ -373,5 +373,5 @@ def _shorten(ref: str) -> str:
 
 
 def _format_names(names: Sequence[str], count: int) -> str:
-    shown = ", ".join(escape(name) for name in names[:NAMES_MAX])
+    shown = ", ".join(format_name(name) for name in names[:NAMES_MAX])
     return f"{shown} and {count - NAMES_MAX} more" if count > NAMES_MAX else shown
