@@ -1,0 +1,3 @@
+-- oldest: 1
+-- Of a failed run: whether it certainly did not start. NULL if an older release stored its notice.
+ALTER TABLE bridge_delegations ADD COLUMN nothing_ran boolean;
