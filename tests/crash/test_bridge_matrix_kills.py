@@ -62,7 +62,7 @@ KILLS = (
     Kill(
         crashpoints.QUESTION_SENT,
         "ask which?",
-        (WORKING, "thread: which?", "edit: You said: a"),
+        (WORKING, "edit: Waiting for", "reply: which?", "reply: You said: a", "edit: Finished."),
         "a",
     ),
 )
@@ -143,7 +143,11 @@ async def one_kill(killed: Killed, kill: Kill, person: Person, room_id: str) -> 
     async def seen() -> list[str]:
         events = (await of_ghost(person, room_id, stack.ghost))[before:]
         lines = [f"{label(one)}: {shown(one)}" for one in events]
-        return [line for line in lines if not re.fullmatch(r"thread: \d+ % done", line)]
+        return [
+            line
+            for line in lines
+            if not re.fullmatch(r"thread: \d+ % done|edit: Working on it …", line)
+        ]
 
     async def whole() -> bool:
         return len(await seen()) >= len(kill.seen)

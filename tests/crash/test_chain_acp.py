@@ -54,7 +54,7 @@ class Room:
         return await self.sees(f"\n{tool}\n")
 
     async def answer(self, question, text):
-        root = question["content"]["m.relates_to"]["event_id"]
+        root = question["content"]["m.relates_to"].get("event_id")
         await self.person.say(self.id, text, thread=root, reply_to=question["event_id"])
 
     def posts(self, text):

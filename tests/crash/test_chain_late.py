@@ -77,7 +77,7 @@ async def test_a_report_arrives_once(chain, room, victim, point):
     assert (await room.final("Paris"))["body"] == "echo: Paris"
     report = await room.final("the build failed")
     assert report["body"] == "echo: the build failed"
-    assert report["m.mentions"] == {"user_ids": [room.person.user_id]}
+    assert (report["msgtype"], report["m.mentions"]) == ("m.text", {})
     assert (job["state"], job["reason"]) == ("delivered", "answered")
 
 

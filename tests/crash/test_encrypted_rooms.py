@@ -156,11 +156,11 @@ async def test_a_question_and_an_edit_appear_once(stack, alice):
     room, question, answer = await alice.encrypted_room(), secret_text(), secret_text()
     async with stack.killed_at(bridge.QUESTION_SENT):
         await alice.say(room, f"ask {question}")
-    thread = (await alice.sees(room, GHOST, question))["content"]["m.relates_to"]["event_id"]
+    thread = (await alice.sees(room, GHOST, question))["event_id"]
     async with stack.killed_at(bridge.EDIT_SENT):
         await alice.say(room, answer, thread=thread)
     await stack.idle()
-    assert "m.new_content" in (await alice.sees(room, GHOST, answer))["content"]
+    assert "m.new_content" in (await alice.sees(room, GHOST, "Finished."))["content"]
     bodies = [one["content"]["body"] for one in alice.messages(room, GHOST)]
     assert [sum(text in body for body in bodies) for text in (question, answer)] == [1, 1]
     assert all(map(alice.can_decrypt, await alice.ciphertexts(room)))

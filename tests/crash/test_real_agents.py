@@ -138,7 +138,7 @@ async def ask(person, room, text, answer=None):
         if "asks for permission" in body:
             questions.append(body)
             # A yes that is no reply would not count after a late notice of the previous request.
-            await person.say(room, answer, thread=relation["event_id"], reply_to=event["event_id"])
+            await person.say(room, answer, reply_to=event["event_id"])
         elif relation.get("rel_type") == "m.thread" or event["content"].get("corral.partial"):
             continue
         elif body != PLACEHOLDER:

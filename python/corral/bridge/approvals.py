@@ -110,7 +110,9 @@ def _read_pointed_answer(message: Mention, question: Question) -> str | None:
         return keywords.remove_code(message.text, question.code)
     # A person can reply between the question's send and its commit.
     is_unrecorded = question.our_id is not None and message.quoted_id == question.our_id
-    return message.text if is_unrecorded or message.reply_to == question.event_id else None
+    if not is_unrecorded and message.reply_to != question.event_id:
+        return None
+    return keywords.remove_code(message.text, question.code) or message.text
 
 
 def _find_implied_question(message: Mention, questions: Sequence[Question]) -> Question | None:

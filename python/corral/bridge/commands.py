@@ -40,7 +40,8 @@ _TEXTS: Final[Mapping[str, str]] = {
     NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
     NoticeKind.COMMAND_EDITED: COMMAND_EDITED,
     NoticeKind.REACTION_UNENCRYPTED: (
-        "Reactions are not encrypted, so they cannot answer in this room. Reply with yes or no."
+        "Reactions are not encrypted, so they cannot answer in this room. If the question is "
+        "still open, reply to the question itself with yes or no, not to this notice."
     ),
     NoticeKind.ASIDE: (
         "This was not taken as an answer, and {name} cannot read it while its question is open. "
@@ -118,7 +119,7 @@ async def _list_agents(call: Invocation) -> str | Problem:
 
 
 async def _list_requests(call: Invocation) -> str:
-    return format_status(await call.waits.list_room(call.ledger, call.room_id))
+    return format_status(await call.waits.list_room(call.ledger, call.room_id), call.agents)
 
 
 NEW: Final = RoomCommand(
@@ -209,9 +210,13 @@ def _describe_job(job: Mapping[str, Any]) -> str:
     return f"{summary}. {detail}" if detail else summary
 
 
-def format_status(jobs: Sequence[Mapping[str, Any]]) -> str:
+def format_status(
+    jobs: Sequence[Mapping[str, Any]], agents: Mapping[str, AgentProfile] | None = None
+) -> str:
+    names = {key: agent.name for key, agent in (agents or {}).items()}
     lines = [
-        f"{number}. {job['ghost']} for `{job['sender'].replace('`', '')}`: {_describe_job(job)}"
+        f"{number}. {names.get(job['ghost'], job['ghost'])} "
+        f"for `{job['sender'].replace('`', '')}`: {_describe_job(job)}"
         for number, job in enumerate(jobs, 1)
     ]
     return "\n".join(["Open requests:", *lines]) if jobs else "No open requests in this room."

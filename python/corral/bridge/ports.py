@@ -372,7 +372,7 @@ class Contents(Protocol):
     def placeholder(self, place: Place, *, our_id: str) -> Content: ...
 
     def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
-        """A question or progress, in the thread of `place` (`kind`: `question`, `progress`)."""
+        """A `question` at `place`, or `progress` in its thread, as `kind` says."""
 
     def fits(self, artifact: Artifact) -> bool:
         """Whether the artifact's text fits in one event. Otherwise it must be uploaded."""

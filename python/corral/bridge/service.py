@@ -235,7 +235,7 @@ def _choose_name(key: str, agent: AgentSettings) -> str:
     """An account is mentioned by its display name or its own name, never by its agent's key."""
     if agent.account and not agent.display_name:
         return agent.account[1:].partition(":")[0]
-    return agent.display_name or key
+    return agent.display_name or agent.localpart or key
 
 
 def _error_code(problem: Problem) -> str:

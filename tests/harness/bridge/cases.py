@@ -50,14 +50,22 @@ LONG = Case(
 PARTS = Case(
     "parts", ("artifacts 2 a|b",), (ANSWERED,), ("a", "b", "ARTIFACT file-0", "ARTIFACT file-1")
 )
-ASK = Case("ask", ("ask color",), (ANSWERED,), ("color: blue",), answers=True)
+ASK = Case("ask", ("ask color",), (ANSWERED,), ("Finished.", "color: blue"), answers=True)
 SLOW = Case(
-    "slow", ("slow 4 color",), (ANSWERED,), ("color: blue",),
+    "slow", ("slow 4 color",), (ANSWERED,), ("Finished.", "color: blue"),
     {"reconcile_timeout_s": 60.0}, answers=True,
 )  # fmt: skip
-DIRECT = Case("direct", ("direct color",), (ANSWERED,), ("color: blue",), answers=True)
-SHOW = Case("show", ("show color",), (ANSWERED,), ("color: blue", "ARTIFACT diff"), answers=True)
-QUIZ = Case("quiz", ("quiz 2 color",), (ANSWERED,), ("color: blue: blue",), answers=True)
+DIRECT = Case("direct", ("direct color",), (ANSWERED,), ("Finished.", "color: blue"), answers=True)
+SHOW = Case(
+    "show",
+    ("show color",),
+    (ANSWERED,),
+    ("Finished.", "ARTIFACT diff", "color: blue"),
+    answers=True,
+)
+QUIZ = Case(
+    "quiz", ("quiz 2 color",), (ANSWERED,), ("Finished.", "color: blue: blue"), answers=True
+)
 STREAM = Case("stream", ("stream 0.4 done",), (ANSWERED,), ("done",), {"placeholder_after_s": 0.0})
 CANCEL = Case("cancel", ("task inf done",), (CANCELED,), ("NOTICE task_canceled",), cancels=True)
 PATIENT: Final = {"is_attempt_limit_set": False, "is_poll_limit_set": False}
@@ -117,6 +125,8 @@ KILLS: Final = (
     Kill(crashpoints.DENIED, CROWD),
     Kill(crashpoints.NOTICE_SENT, CROWD),
     Kill(crashpoints.ASKED, ASK),
+    Kill(crashpoints.PARTIAL_SENT, ASK),
+    Kill(crashpoints.EDIT_SENT, ASK),
     Kill(crashpoints.QUESTION, ASK),
     Kill(crashpoints.QUESTION_SENT, ASK),
     Kill(crashpoints.CONTROL_PREPARED, ASK, nth=2),  # the continuation; the question was the first

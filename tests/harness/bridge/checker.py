@@ -8,9 +8,11 @@ from typing import Any
 from corral.bridge.domain import CONTROL_TERMINAL, RETRYABLE, TERMINAL_STATE_OF, Reason, State
 from corral.bridge.incoming import Mention
 from corral.bridge.ports import TaskState
+from corral.bridge.worker.endings import name_outcome
 from tests.harness.bridge.world import Event, World
 
 BESIDE = ("QUESTION ", "PROGRESS ", "ARTIFACT ")
+ENDINGS = frozenset(map(name_outcome, Reason))
 # Any other is answered.
 OUTCOMES = {
     "fail": Reason.TASK_FAILED,
@@ -33,7 +35,14 @@ def told_once(event: Event) -> bool:
 
 def told(world: World) -> Counter[str]:
     """Count the final messages of each mention."""
-    return Counter(str(e.content["reply_to"]) for e in world.rooms.events if told_once(e))
+    closed = {e.content["edits"] for e in world.rooms.events if _names_outcome(e)}
+    events = [e for e in world.rooms.events if e.event_id not in closed]
+    return Counter(str(e.content["reply_to"]) for e in events if told_once(e))
+
+
+def _names_outcome(event: Event) -> bool:
+    """Whether an event is the last edit of a placeholder whose result is another message."""
+    return "edits" in event.content and event.text in ENDINGS
 
 
 def finished(world: World) -> set[str]:
@@ -146,7 +155,7 @@ def _check_answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -
     for task in world.agent.tasks.values():
         if (row := by_message.get(task.submission.message_id)) is None:
             continue
-        count = posted[row["primary_event_id"]]
+        count = posted[row["event_id"]]
         if not task.answers <= count <= max(task.questions, 1) + unknown[row["job_id"]]:
             errors.append(f"{row['event_id']}: {count} questions for {task.answers} answers")
         named = [one.question_id for one in world.agent.begun if one.task_id == task.task_id]
@@ -216,6 +225,7 @@ def _check_replies(world, rows, by_event):
         f"{event.content['reply_to']} has a placeholder still"
         for event in shown.values()
         if event.text == "PLACEHOLDER" or event.content.get("corral.partial")
+        if not _names_outcome(event)
     ]
     texts = {str(e.content["reply_to"]): e.text for e in shown.values() if not _is_side_message(e)}
     for row in rows:

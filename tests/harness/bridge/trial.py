@@ -290,7 +290,6 @@ class Run:
             for one, text in zip(self.mentions, self.texts, strict=True)
             if text == INTERRUPTED
         }
-        asker_of: dict[str, str] = {}
         began: dict[str, float] = {}
         looked = 0
         while True:
@@ -298,9 +297,8 @@ class Run:
             new = self.world.rooms.events[looked:]
             looked += len(new)
             for event in new:
-                asker_of[event.event_id] = event.content["reply_to"]
                 if event.text.startswith("QUESTION "):
-                    if (name := asker_of[event.content["reply_to"]]) in questions_left:
+                    if (name := event.content["reply_to"]) in questions_left:
                         questions_left[name] -= 1
                         if not questions_left[name]:
                             await self.cancel(name, event.room_id)

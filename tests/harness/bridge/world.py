@@ -323,9 +323,10 @@ class Rooms(Ghosts):
         }
 
     def answer(self, question, text, sender=ALICE, **fields):
-        """A person writes in the question's thread. Returns what the intake makes of that."""
+        """A person writes in the request's thread. Returns what the intake makes of that."""
         fields = {"follows": question.event_id, "age_s": 0.0, **fields}
-        event_id, thread = f"$answer{next(self.numbers)}", question.content["thread"]
+        event_id = f"$answer{next(self.numbers)}"
+        thread = question.content["thread"] or question.content["reply_to"]
         self.record(event_id, sender, text, fields["follows"])
         source = event_id, question.room_id, sender, question.ghost
         return Mention(*source, text, 0, thread_root=thread, **fields)

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
+from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER, is_question
 from corral.demo.checker.mentions import Reply, collect_replies
 from corral.demo.scenarios.mentions import GHOSTS
 from corral.local.say import label, related
@@ -93,12 +93,13 @@ class Talk:
         elif text == PLACEHOLDER and self.case.waits:
             await self.chain.open_gate()
         elif text.endswith(HOW_TO_ANSWER):
-            root = event["content"]["m.relates_to"]["event_id"]
-            await person.say(room_id, self.case.reply, thread=root)
+            await person.say(room_id, self.case.reply, reply_to=event["event_id"])
 
     def final_replies(self) -> list[Reply]:
         """The conversation's final messages: reply parts or notices."""
-        replies = [event for event in self.events() if label(event) != "thread"]
+        replies = [
+            event for event in self.events() if label(event) != "thread" and not is_question(event)
+        ]
         return [one for one in collect_replies(replies, GHOSTS) if one.final]
 
     async def wait_for_reply(self) -> None:

@@ -43,7 +43,7 @@ class Ended:
         self.controls = [{"kind": "question", "state": "applied", "payload": None}]
         for number, text in enumerate(("zero", "one", "PLACEHOLDER", "FAILED fail")):
             self.post(text, f"$m{number}")
-        self.post("QUESTION two", "$ours2")
+        self.post("QUESTION two", "$m2")
         self.post("two: blue", "$m2", edits="$ours2")
         for number in range(4):
             asked = Submission("scout", f"message-{number}", None, None, "text", ALICE)
@@ -96,8 +96,8 @@ BROKEN: tuple[tuple[str, Callable[[Ended], object]], ...] = (
     ("$m0 got 'other', not 'zero'", lambda e: e.post("other", "$m0", edits="$ours0")),
     ("$m9 was told, and nobody asked", lambda e: e.post("nine", "$m9")),
     ("$m2 has a placeholder still", lambda e: e.post("PLACEHOLDER", "$m2", edits="$ours2")),
-    ("2 events for 1 controls: QUESTION", lambda e: e.post("QUESTION two", "$ours2")),
-    ("$m2: 2 questions for 0 answers", lambda e: e.post("QUESTION two", "$ours2")),
+    ("2 events for 1 controls: QUESTION", lambda e: e.post("QUESTION two", "$m2")),
+    ("$m2: 2 questions for 0 answers", lambda e: e.post("QUESTION two", "$m2")),
     ("answer $yes has 0 outcomes", lambda e: e.controls.append(DROPPED)),
     ("$m2: answers were bound to ['q2']", lambda e: e.world.agent.begun.append(MISBOUND)),
     ("!room has a pin still", lambda e: e.world.rooms.pinned.update({"!room": ("$ours2",)})),

@@ -164,7 +164,8 @@ async def _resolve_reaction(batch: Batch, event: dict[str, Any], position: int) 
     message = events.parse_message(reply, position)
     if question.get(DECRYPTED) or (await batch.get_room(room_id)).encrypted:
         notice = RoomNotice.in_reply(NoticeKind.REACTION_UNENCRYPTED, message.to(ghost, answer))
-        return [replace(notice, reply_to=target)]
+        thread_root = as_id(as_dict(question, "content", "m.relates_to").get("event_id"))
+        return [replace(notice, reply_to=target, thread_root=thread_root)]
     facts = await batch.gather_facts(reply, message, answer, ghost)
     return await pipeline.resolve_message(batch, facts)
 

@@ -76,7 +76,7 @@ class Batch:
         facts = Facts(event, message, text, mentioned, local, age_s(event, local=local))
         after_new = keywords.split_new(text)[1]
         is_command = commands.find_command(after_new) is not None
-        if mentioned is None or is_command or facts.names_agent_in_sentence:
+        if mentioned is None or is_command or message.reply_to or facts.names_agent_in_sentence:
             facts.room = await self.get_room(message.room_id)
         if mentioned is None and is_command:
             facts.usable = await self.list_usable_agents(message.room_id, message.sender)

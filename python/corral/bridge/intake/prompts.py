@@ -6,7 +6,7 @@ from typing import Any
 from corral.bridge.context_keys import ContextKey
 from corral.bridge.incoming import UNTRUSTED, Mention
 from corral.bridge.intake import answers, history, mentions, quotes, visibility
-from corral.bridge.intake.facts import Batch, Facts
+from corral.bridge.intake.facts import Batch, Facts, find_direct_partner
 from corral.bridge.intake.intents import Answer, Command, Request
 from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.intake.recipients import Recipient, Via
@@ -109,7 +109,9 @@ def build_request(
         request.follows = as_id(relation.get("event_id"))
     is_chat = recipient.via in (Via.DIRECT_CHAT, Via.QUESTION)
     request.direct = is_chat and message.thread_root is None
-    request.plain = request.direct and rules.plain_direct_chats
+    is_reply = message.reply_to is not None and message.thread_root is None
+    is_direct_reply = is_reply and find_direct_partner(facts.room, facts.event) == recipient.ghost
+    request.plain = (request.direct or is_direct_reply) and rules.plain_direct_chats
     if isinstance(intent, Command):
         request.may_answer = False
     elif isinstance(intent, Request):

@@ -130,7 +130,7 @@ class Job:
 
     @property
     def thread(self) -> str:
-        """The root of the thread for progress and questions."""
+        """The root of the thread for progress."""
         return self.thread_root or self.primary_event_id or self.event_id
 
 

@@ -80,7 +80,8 @@ class OpenJob:
             number=self.input_generation,
             event_id=self.question_event,
             our_id=self.question_txn_id,
-            threads={self.thread_root or self.event_id, self.event_id, *self.ours},
+            threads={self.thread_root or self.event_id, self.event_id, *self.ours}
+            - {*self.earlier},
             age_s=self.asked_s,
             is_approval=self.asks_approval,
             needs_reply=RULES_OF[self.origin].needs_reply,

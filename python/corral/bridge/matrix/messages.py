@@ -236,12 +236,11 @@ class RoomContents:
         return _m_notice(f"{place.header} {PLACEHOLDER}".lstrip(), our_id) | _reply_to(place)
 
     def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
-        mark = {}
         if kind == "question":
             shown = _format_question(text, place)
-            mark[QUESTION] = True
-        else:
-            shown = _only_part(text, room_for=HOW_TO_ANSWER)
+            question = _m_notice(shown, our_id) | _html(shown) | {QUESTION: True}
+            return _notify(question | _reply_to(place), place)
+        shown = _only_part(text, room_for=HOW_TO_ANSWER)
         relation = {
             "rel_type": "m.thread",
             "event_id": place.thread_root or place.reply_to,
@@ -249,7 +248,7 @@ class RoomContents:
             "is_falling_back": True,
             "m.in_reply_to": {"event_id": place.reply_to},
         }
-        content = _m_notice(shown, our_id) | _html(shown) | mark | {"m.relates_to": relation}
+        content = _m_notice(shown, our_id) | _html(shown) | {"m.relates_to": relation}
         return _notify(content, place)
 
     def fits(self, artifact: Artifact) -> bool:
@@ -296,7 +295,7 @@ def summarise_refusals(counts: Mapping[str, int], place: Place, *, our_id: str) 
 
 
 def add_notification(notice: Content, user: str, *, plain: bool) -> Content:
-    """Make a room notice notify, and mention `user` if there is one. `plain` drops its HTML."""
+    """Make a notice notify, and mention `user` if there is one. `plain` drops its HTML."""
     dropped = ("format", "formatted_body") if plain else ()
     kept = {key: value for key, value in notice.items() if key not in dropped}
     mentions = {"user_ids": [user]} if user else {}

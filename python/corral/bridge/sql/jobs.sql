@@ -355,7 +355,7 @@ RETURNING *;
 UPDATE bridge_delegations
    SET generation = generation + 1, partial_txn_id = $4
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
-   AND state IN ('awaiting_task', 'reply_pending')
+   AND state IN ('awaiting_task', 'awaiting_input', 'reply_pending')
 RETURNING *;
 
 -- name: edit_sent

@@ -6,7 +6,6 @@ transaction ids. A failed pin never fails the job.
 """
 
 from dataclasses import replace
-from typing import Any
 
 from corral.bridge import approvals, crashpoints, domain, ids, ports
 from corral.bridge.domain import OPTIONAL, ControlKind, ControlState, State
@@ -69,7 +68,7 @@ async def _run_control(run: JobRun, control: Control) -> None:
         case ControlKind.QUESTION if not _is_current(run, control):
             await end_control(run, control, ControlState.DENIED, "stale")
         case ControlKind.QUESTION | ControlKind.PROGRESS:
-            await _post_in_thread(run, control)
+            await _post_text(run, control)
         case ControlKind.PIN | ControlKind.UNPIN:
             await _update_pin(run, control)
 
@@ -179,8 +178,8 @@ async def _is_misdirected(run: JobRun, control: Control) -> bool:
     The ledger knows only when the bridge first tried to post, which may be before an outage.
     """
     job, asked = run.job, await run.lease.read_controls(ControlKind.QUESTION)
-    question = await _fetch_event(run, asked[-1].event_id if asked else None)
-    answer = await _fetch_event(run, control.source_event)
+    question = await send_event.fetch_event(run, asked[-1].event_id if asked else None)
+    answer = await send_event.fetch_event(run, control.source_event)
     asked_ms, answered_ms = (as_int(event.get("origin_server_ts")) for event in (question, answer))
     if asked_ms is None or answered_ms is None:
         return False
@@ -196,20 +195,8 @@ async def _is_misdirected(run: JobRun, control: Control) -> bool:
     wording = approvals.classify(control.payload or "", job.choices)
     if approvals.is_too_soon(wording, job.input_generation, (answered_ms - asked_ms) / 1000):
         return True
-    quoted = await _fetch_event(run, target) if target != asked[-1].event_id else {}
+    quoted = await send_event.fetch_event(run, target) if target != asked[-1].event_id else {}
     return is_question(quoted) and quoted.get("sender") == question.get("sender")
-
-
-async def _fetch_event(run: JobRun, event_id: str | None) -> dict[str, Any]:
-    """Fetch an event of the job's room. The result is empty if the ghost cannot read it."""
-    if not event_id:
-        return {}
-
-    async def fetch() -> dict[str, Any] | ports.Problem:
-        event = await run.homeserver.client.event(run.job.ghost, run.job.room_id, event_id)
-        return {} if isinstance(event, ports.Forbidden | ports.TooLarge) else event
-
-    return await send_event.retry_request(run, fetch)
 
 
 async def _retry_unsent_call(
@@ -230,12 +217,12 @@ async def _retry_unsent_call(
 # ---- controls that the worker posts
 
 
-async def _post_in_thread(run: JobRun, control: Control) -> None:
+async def _post_text(run: JobRun, control: Control) -> None:
     job = run.job
     question = control.kind is ControlKind.QUESTION
     where = ports.Place(job.room_id, job.primary_event_id or job.event_id, job.thread)
     if question:
-        where = await _address_question(run, where)
+        where = await _address_question(run)
     txn_id = control.message_id or ""
     text = control.payload or ""
     content = await run_renderer(
@@ -255,7 +242,14 @@ async def _post_in_thread(run: JobRun, control: Control) -> None:
     await end_control(run, control, ControlState.APPLIED, None, event_id)
 
 
-async def _address_question(run: JobRun, where: ports.Place) -> ports.Place:
+def _locate_question(run: JobRun) -> ports.Place:
+    """Ask where the person asked: clients fold a thread, and show no badge for it."""
+    job = run.job
+    target = job.event_id if job.has_event else job.primary_event_id
+    return ports.Place(job.room_id, target or "", job.thread_root)
+
+
+async def _address_question(run: JobRun) -> ports.Place:
     """Add where a question comes from, who may answer it, and any code to answer it with."""
     job = run.job
     room = await preflight.read_cached_room(run)
@@ -269,13 +263,14 @@ async def _address_question(run: JobRun, where: ports.Place) -> ports.Place:
         later = ids.answer_code(job.job_id, job.input_generation)
         note = f'{note} If you answer later, add the code {later}, as in "{later} yes".'.lstrip()
     header = send_event.reply_place(run).header
+    where = _locate_question(run)
     return replace(where, notify=job.sender, header=header, note=note, answer_code=code)
 
 
 async def _post_files(run: JobRun, control: Control) -> None:
     """Post a question's files first, so that nobody approves without being able to read them."""
     job = run.job
-    where = ports.Place(job.room_id, job.primary_event_id or job.event_id, job.thread)
+    where = _locate_question(run)
     for number, file in enumerate(unpack_artifacts(job.artifacts)):
         txn_id = ids.matrix_txn(ids.Stage.ARTIFACT, number, control.control_id, job.ghost)
         content = await send_event.prepare_artifact(run, where, file, txn_id)

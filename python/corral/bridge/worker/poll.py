@@ -232,6 +232,7 @@ async def wait_for_input(run: JobRun) -> None:
         if run.job.primary_event_id is None:
             await controls.post_placeholder(run)
         if run.job.result is not None:
+            await Progress(run).show_question()
             await controls.plan_question(run)
         elif await _poll_waiting_task(run):
             return

@@ -19,7 +19,7 @@ from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Problem, Sent, TaskView
-from corral.bridge.worker import controls, send_event
+from corral.bridge.worker import controls, endings, send_event
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.steps import SILENT, Silence, format_step
 from corral.core.crashpoints import crashpoint
@@ -30,7 +30,8 @@ INTERVAL_SHARE: Final = 0.05  # of the task's age: an hour of output is about 11
 FAILURE_BACKOFF_S: Final = 30.0
 MESSAGE_AFTER_S: Final = 60.0
 MESSAGE_INTERVAL_MAX_S: Final = 30.0
-ENDED: Final = "No longer working on this."
+RESUMED_AFTER_S: Final = 1.0  # a result or question that comes sooner saves an edit
+ASKING: Final = "Waiting for an answer to the question below."
 
 
 class Progress:
@@ -71,9 +72,18 @@ class Progress:
         await self._update(text or PLACEHOLDER, 0.0)
         await run.lease.record_step(text)
 
+    async def show_question(self) -> None:
+        """Edit a message that claims work to say that it waits for an answer."""
+        run = self._run
+        if _find_edited(run) and run.homeserver.has_spare_rate(run.job.ghost):
+            await confirm_partial_edit(run)
+            await self._update(ASKING, 0.0)
+
     async def _is_message_due(self, age_s: float) -> bool:
         """`age_s` starts again with each answer, but the minute does not."""
         job, policy = self._run.job, self._run.policy
+        if job.progress_event_id and age_s >= RESUMED_AFTER_S:
+            return True
         is_wanted = job.plain and not job.quiet and policy.limits.progress_posts_max
         if not is_wanted or age_s < min(policy.placeholder_after_s, MESSAGE_AFTER_S):
             return False
@@ -98,6 +108,8 @@ class Progress:
             text = f"{text or PLACEHOLDER}\n\n{silence}".rstrip()
         if text and run.policy.partial_output_interval_s:
             await self._update(text, age_s * INTERVAL_SHARE)
+        elif run.job.input_generation and not self._shown and age_s >= RESUMED_AFTER_S:
+            await self._update(PLACEHOLDER, 0.0)
 
     async def _update(self, text: str, interval_s: float) -> None:
         """Show `text`, if it has changed and the previous interval has passed."""
@@ -151,7 +163,7 @@ async def _edit_message(run: JobRun, text: str) -> bool:
 
 
 async def close_message(run: JobRun) -> None:
-    """After the result, edit a direct chat's progress message so that it claims no more work."""
+    """After the result, edit any message that still claims work to name the outcome."""
     job = run.job
 
     async def search() -> Sent | Problem | None:
@@ -162,9 +174,9 @@ async def close_message(run: JobRun) -> None:
     with contextlib.suppress(send_event.Undeliverable):
         if job.progress_event_id == "" and (sent := await send_event.retry_request(run, search)):
             await run.lease.record_progress_event(sent.event_id)
-        if run.job.progress_event_id:
+        if run.job.progress_event_id or await endings.is_placeholder_left(run):
             txn_id = send_event.event_txn_id(run, Stage.PROGRESS, 1)
-            await _post_partial_edit(run, txn_id, ENDED, required=True)
+            await _post_partial_edit(run, txn_id, endings.name_outcome(job.reason), required=True)
 
 
 async def confirm_partial_edit(run: JobRun) -> None:

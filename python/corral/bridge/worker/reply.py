@@ -9,11 +9,19 @@ from corral.bridge import crashpoints
 from corral.bridge.domain import RETRYABLE, Origin, Reason, State
 from corral.bridge.ids import Stage
 from corral.bridge.ledger.jobs import Job
-from corral.bridge.matrix.messages import CONTINUED, HOW_TO_RETRY, MUTED_SIGN, NOTICES, PURPOSE
+from corral.bridge.matrix.directory import Room
+from corral.bridge.matrix.messages import (
+    CONTINUED,
+    HOW_TO_RETRY,
+    MUTED_SIGN,
+    NOTICES,
+    PURPOSE,
+    add_notification,
+)
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Content, Reader
 from corral.bridge.schedules import runs
-from corral.bridge.worker import cancellations, controls, progress
+from corral.bridge.worker import cancellations, controls, endings, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.readers import check_asker
 from corral.bridge.worker.send_event import (
@@ -83,8 +91,12 @@ async def _post_result(run: JobRun) -> None:
     reader = await check_asker(run, wait=is_success)
     artifacts = unpack_artifacts(run.job.artifacts)
     # A device that cannot read the placeholder hides its edits too.
-    edit = reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE}
-    first, *rest = await run_renderer(run.job.result or "", lambda: _render_result(run, edit=edit))
+    is_readable = reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE}
+    edit = run.job.placeholder and is_readable and not await endings.follows_questions(run)
+    parts = await run_renderer(run.job.result or "", lambda: _render_result(run, edit=edit))
+    if not edit and await _is_direct_chat(run):  # an edit notifies only through its mention
+        parts = [add_notification(part, "", plain=False) for part in parts]
+    first, *rest = parts
     await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts)))
     done, total = len(run.job.part_event_ids), len(rest) + len(artifacts)
     refusal = None
@@ -105,6 +117,14 @@ async def _post_result(run: JobRun) -> None:
         await run.lease.replace_result(Reason.REPLY_UNDELIVERABLE, refusal)
     elif is_success and reader in {Reader.NO_DEVICE, Reader.NO_ENCRYPTION}:
         await run.lease.replace_result(Reason.REPLY_UNREADABLE, "asker_has_no_device")
+
+
+async def _is_direct_chat(run: JobRun) -> bool:
+    """Whether the asker is alone with the agent, so that an ordinary message is enough."""
+    if not run.job.sender or not run.homeserver.rules.plain_direct_chats:
+        return False
+    room = await run.homeserver.directory.get(run.job.room_id)
+    return isinstance(room, Room) and room.direct_since_ms is not None and not room.bridged
 
 
 async def _is_silent(run: JobRun) -> bool:
@@ -160,7 +180,7 @@ def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
     job, contents, txn_id = run.job, run.contents, _first_txn_id(run)
     away = job.placeholder or job.took_s >= NOTIFY_AFTER_S or not job.has_event or job.retry_of
     where = dataclasses.replace(reply_place(run), notify=(away and job.sender) or None)
-    edited = job.primary_event_id if job.placeholder and edit else None
+    edited = job.primary_event_id if edit else None
     _, reason = intended_outcome(job)
     if job.excerpt and reason not in {Reason.ANSWERED, Reason.NOTHING_TO_REPORT}:
         where = dataclasses.replace(where, note=f"{PURPOSE} {job.excerpt}")

@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from corral.bridge import domain, ids, ports
 from corral.bridge.domain import Reason
@@ -169,6 +169,18 @@ async def _has_related_event(run: JobRun, ghost: str, room_id: str, content: por
     related = as_dict(content, "m.relates_to").get("event_id")
     event = await run.homeserver.client.event(ghost, room_id, related) if related else None
     return as_dict(event).get("room_id") == room_id  # some servers return another room's event
+
+
+async def fetch_event(run: JobRun, event_id: str | None) -> dict[str, Any]:
+    """Fetch an event of the job's room. The result is empty if the ghost cannot read it."""
+    if not event_id:
+        return {}
+
+    async def fetch() -> dict[str, Any] | ports.Problem:
+        event = await run.homeserver.client.event(run.job.ghost, run.job.room_id, event_id)
+        return {} if isinstance(event, ports.Forbidden | ports.TooLarge) else event
+
+    return await retry_request(run, fetch)
 
 
 async def retry_request(

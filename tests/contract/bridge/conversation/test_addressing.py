@@ -111,7 +111,7 @@ async def test_an_edit_that_adds_the_mention_runs_once(bridge, alice, bob, group
 async def test_a_question_is_answered_by_reply_and_only_by_the_asker(bridge, alice, bob, group):
     await alice.say(group, "@echo ask Which colour?")
     question = await alice.sees(group, ECHO, "Which colour?")
-    await bob.say(group, "red", thread=question["content"]["m.relates_to"]["event_id"])
+    await bob.say(group, "red", thread=question["event_id"])
     await alice.say(group, "blue", reply_to=question["event_id"])
     await alice.sees(group, ECHO, "You said: blue")
     assert bridge.prompts() == ["ask Which colour?", "blue"]
@@ -119,7 +119,7 @@ async def test_a_question_is_answered_by_reply_and_only_by_the_asker(bridge, ali
 
 async def test_a_second_message_in_a_questions_thread_is_a_new_request(bridge, alice, direct):
     await alice.say(direct, "ask Which colour?")
-    root = (await alice.sees(direct, ECHO, "Which colour?"))["content"]["m.relates_to"]["event_id"]
+    root = (await alice.sees(direct, ECHO, "Which colour?"))["event_id"]
     async with postgres.no_claims(Target(bridge.stack.postgres.dsn("bridge"))):
         await alice.say(direct, "blue", thread=root)
         await bridge.admitted(await alice.say(direct, "@echo one more", thread=root))
@@ -165,7 +165,7 @@ async def test_a_delayed_yes_does_not_approve_a_question_posted_after_it(bridge,
 async def test_a_yes_to_a_finished_request_does_not_approve_the_next(bridge, alice, direct):
     await alice.say(direct, "ask Read the file?")
     first = await alice.sees(direct, ECHO, "Read the file?")
-    root = first["content"]["m.relates_to"]["event_id"]
+    root = first["event_id"]
     await bridge.settled(await alice.say(direct, "later", thread=root))
     await alice.say(direct, "ask Delete the file?", thread=root)
     second = await alice.sees(direct, ECHO, "Delete the file?")

@@ -154,7 +154,7 @@ async def test_one_progress_message_survives_a_kill_and_never_notifies(bridge, t
                 "WHERE progress_event_id <> '' AND terminal_at IS NULL"
             )
         bridge.finish()
-        last = await ann.sees(room, ECHO, "No longer working")
+        last = await ann.sees(room, ECHO, "Finished.")
         assert bridge.killed.kills().count(crashpoints.PROGRESS_SENT) == kills + 1
         assert last["content"]["m.relates_to"]["event_id"] == message["event_id"]
         posts = [one for one in ann.messages(room, ECHO) if "m.new_content" not in one["content"]]

@@ -136,6 +136,19 @@ async def test_a_reaction_does_not_approve(bridge, alice, direct):
     assert bridge.prompts() == ["ask Deploy?", "no"]
 
 
+async def test_the_hint_for_a_reaction_is_beside_the_question_and_works(bridge, alice, direct):
+    root = await alice.say(direct, "a topic", msgtype="m.notice")
+    await alice.say(direct, "ask Deploy?", thread=root)
+    question = await alice.sees(direct, ECHO, "Deploy?")
+    await test_intent.react(alice, direct, question)
+    hint = await alice.sees(direct, ECHO, "reply to the question itself")
+    assert hint["content"]["m.relates_to"]["event_id"] == root
+    await alice.say(direct, "yes", thread=root, reply_to=hint["event_id"])
+    await alice.sees(direct, ECHO, "nothing was approved")
+    await bridge.settled(await alice.say(direct, "y", thread=root, reply_to=question["event_id"]))
+    assert bridge.prompts()[1:] == ["y"]
+
+
 async def test_an_encrypted_reaction_cancels(alice, direct):
     asked = await alice.say(direct, "slow 999 never")
     await alice.sees(direct, ECHO, PLACEHOLDER)

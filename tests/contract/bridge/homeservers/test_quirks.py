@@ -80,7 +80,7 @@ async def test_a_question_is_posted_once_across_a_kill(bridge, alice, group):
     answer = await alice.say(group, "blue", reply_to=question["event_id"])
     posted = await bodies(bridge, alice, group, answer)
     assert sum("Which?" in body for body in posted) == 1
-    assert posted[-1] == "You said: blue"
+    assert posted[-2:] == ["You said: blue", "Finished."]
     assert crashpoints.QUESTION_SENT in bridge.killed.kills()
 
 

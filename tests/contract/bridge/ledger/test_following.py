@@ -15,6 +15,7 @@ from corral.bridge.ports import (
     Unreachable,
 )
 from corral.bridge.worker.context import AgentPolicy
+from corral.bridge.worker.progress import ASKING
 from corral.bridge.worker.questions import STILL_WAITING
 from corral.bridge.worker.reply import RETRY_OFFER
 from corral.local.servers.wait import until_true
@@ -64,7 +65,7 @@ async def test_an_unchanged_status_is_no_new_question(bridge, times_out):
     await polled(bridge, 5)
     agent.tasks["task-1"].lag_s = 0
     assert await bridge.quiet() == [ANSWERED]
-    assert bridge.world.rooms.said() == ["color: blue", QUESTION]
+    assert bridge.world.rooms.said() == ["Finished.", QUESTION, "color: blue"]
     assert len(agent.sends) == 2
 
 
@@ -76,7 +77,7 @@ async def test_a_question_is_repeated_if_the_answer_seems_lost(one_target):
         await bridge.answer()
         await bridge.answer("red", question=2)
         assert await bridge.quiet() == [ANSWERED]
-        assert bridge.world.rooms.said() == ["color: red", QUESTION, QUESTION + STILL_WAITING]
+        assert bridge.world.rooms.said()[1:] == [QUESTION, QUESTION + STILL_WAITING, "color: red"]
 
 
 async def test_a_refused_answer_gets_a_notice_and_another_chance(bridge):
@@ -117,11 +118,11 @@ async def test_a_late_yes_does_not_approve_the_next_question(bridge, evidence):
     late.follows = rooms.questions()[0].event_id if evidence == "follows" else None
     late.age_s = 3_600.0 if evidence == "age" else 0.0
     await bridge.receive(late)
-    await until_true(lambda: len(rooms.events) > 3, PATIENCE_S, "a reaction to the late answer")
-    assert rooms.said() == ["PLACEHOLDER", QUESTION, QUESTION, NOT_APPLIED]
+    await until_true(lambda: len(rooms.said()) > 3, PATIENCE_S, "a reaction to the late answer")
+    assert rooms.said() == [ASKING, QUESTION, QUESTION, NOT_APPLIED]
     await bridge.answer("no", question=2)
     await bridge.quiet(2)
-    assert rooms.said()[0] == "x: yes: no"
+    assert rooms.said()[-1] == "x: yes: no"
 
 
 @pytest.mark.suite("quick")
@@ -151,7 +152,7 @@ async def test_a_task_is_followed_while_its_question_is_open(bridge, state, said
     task = bridge.world.agent.tasks["task-1"]
     task.state, task.polls_left = state, 2
     await bridge.quiet()
-    assert bridge.world.rooms.said() == [said, QUESTION]
+    assert bridge.world.rooms.said()[1:] == [QUESTION, said]
 
 
 async def test_a_question_stored_without_its_identity_is_not_repeated(bridge):
@@ -162,7 +163,7 @@ async def test_a_question_stored_without_its_identity_is_not_repeated(bridge):
     await polled(bridge, 1)
     await bridge.answer()
     assert await bridge.quiet() == [ANSWERED]
-    assert bridge.world.rooms.said() == ["color: blue", QUESTION]
+    assert bridge.world.rooms.said() == ["Finished.", QUESTION, "color: blue"]
 
 
 async def test_a_second_question_may_come_in_an_artifact(bridge):
@@ -185,7 +186,7 @@ async def test_a_second_question_may_come_in_an_artifact(bridge):
     for number in (1, 2):
         await bridge.answer(question=number)
     assert await bridge.quiet() == [ANSWERED]
-    assert bridge.world.rooms.said() == ["done", QUESTION, "QUESTION what size?"]
+    assert bridge.world.rooms.said() == ["Finished.", QUESTION, "QUESTION what size?", "done"]
 
 
 async def test_a_direct_reply_commits_with_its_answer(one_target):

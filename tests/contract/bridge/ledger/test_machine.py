@@ -21,6 +21,7 @@ from corral.bridge.ports import (
     Unreachable,
 )
 from corral.bridge.worker.context import AgentPolicy, AuthBackoff
+from corral.bridge.worker.progress import ASKING
 from corral.bridge.worker.reply import RETRY_OFFER
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
@@ -144,10 +145,10 @@ async def test_a_question_is_asked_and_answered_in_its_thread(bridge: Bridge) ->
     await bridge.receive(mention("a", text="ask color"))
     await bridge.wait_for_question()
     rooms = bridge.world.rooms
-    assert rooms.said() == ["PLACEHOLDER", "QUESTION which one?"]
+    assert rooms.said() == [ASKING, "QUESTION which one?"]
     assert await bridge.answer() == Committed(controls=1)
     assert await bridge.quiet() == [("delivered", "answered")]
-    assert rooms.said()[0] == "color: blue"
+    assert rooms.said()[-1] == "color: blue"
     assert [one.text for one in bridge.world.agent.begun] == ["ask color", "blue"]
     rows = await bridge.pool.fetch("SELECT * FROM bridge_delegation_controls")
     assert [row["payload"] for row in rows] == [None, None]
@@ -190,7 +191,7 @@ async def test_an_unsent_answer_is_retried(bridge: Bridge) -> None:
     bridge.world.agent.unsent = [*UNSENT]
     await bridge.answer()
     assert await bridge.quiet() == [("delivered", "answered")]
-    assert bridge.world.rooms.said()[0] == "color: blue"
+    assert bridge.world.rooms.said()[-1] == "color: blue"
     assert ("continuation", "applied", None) in await bridge.controls()
 
 

@@ -11,6 +11,7 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Refusal
 from corral.bridge.ledger.database import Target, connection
 from corral.bridge.ports import PostResult, SendResult, Submission, TooLarge, Unreachable
+from corral.bridge.worker.progress import ASKING
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import mention
@@ -170,7 +171,7 @@ async def test_a_possibly_sent_question_is_searched_for_after_half_a_day(
         return ("question", "applied", None) in await bridge.controls()
 
     await until_async(posted, PATIENCE_S, "the question to be known")
-    assert rooms.said() == ["PLACEHOLDER", "QUESTION which one?"]
+    assert rooms.said() == [ASKING, "QUESTION which one?"]
 
 
 async def test_a_reply_is_dropped_if_only_its_room_fails_for_a_day(

@@ -80,7 +80,7 @@ async def test_a_cross_on_the_message_cancels(chat, status):
     relation = {"rel_type": "m.annotation", "event_id": message, "key": "\N{CROSS MARK}"}
     await chat.deliver(chat.server.add(DIRECT, ALICE, "m.reaction", {"m.relates_to": relation}))
     assert "canceled" in await chat.outcome(asked)
-    assert chat.find_posts(progress.ENDED, DIRECT)
+    assert chat.find_posts("Stopped.", DIRECT)
 
 
 @pytest.mark.parametrize("room", [DIRECT, ROOM])

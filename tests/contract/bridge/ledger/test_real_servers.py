@@ -47,7 +47,7 @@ async def test_each_question_is_posted_once_though_the_status_changes_slowly(one
         for number, text in enumerate(("slowly again", "slowly again", "slowly Paris"), 1):
             await bridge.answer(text, question=number)
         assert await bridge.quiet() == [ANSWERED]
-        assert bridge.world.rooms.said()[0] == "got slowly Paris"
+        assert bridge.world.rooms.said()[-1] == "got slowly Paris"
         form = 'QUESTION ```json\n{\n  "ask": "Which city?"\n}\n```'
         assert questions(bridge) == [form, "QUESTION Which city?", "QUESTION Which city?"]
 

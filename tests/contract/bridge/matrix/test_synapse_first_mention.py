@@ -90,7 +90,11 @@ def run_say(work: Path, arguments: str) -> list[str]:
 
 def without_progress(lines: list[str]) -> list[str]:
     """Without how far it is, which depends on how fast the machine is."""
-    return [line for line in lines if not re.fullmatch(r"thread: \d+ % done", line)]
+    return [
+        line
+        for line in lines
+        if not re.fullmatch(r"thread: \d+ % done|edit: Working on it …", line)
+    ]
 
 
 @pytest.mark.parametrize(("arguments", "shown"), examples())

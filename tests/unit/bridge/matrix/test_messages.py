@@ -123,7 +123,7 @@ def test_relations_are_those_of_the_place() -> None:
         "m.in_reply_to": {"event_id": "$asked"},
     }
     question = SAY.threaded(PLACE, "which?", kind="question", our_id="i")
-    assert question["m.relates_to"]["event_id"] == "$asked"
+    assert question["m.relates_to"] == {"m.in_reply_to": {"event_id": "$asked"}}
     assert question["body"].startswith("which?\n\n(")
     [edit] = SAY.edit(PLACE, "$p", "x", failed=False, our_id="i")
     assert edit["m.relates_to"] == {"rel_type": "m.replace", "event_id": "$p"}
