@@ -37,6 +37,20 @@ _TEXTS: Final[Mapping[str, str]] = {
         "was said before."
     ),
     NoticeKind.NOTHING_TO_CANCEL: "You have no open request to cancel here.",
+    NoticeKind.HOW_TO_STOP: "This has not stopped your earlier request. To stop it, send `!stop`.",
+    NoticeKind.WITHDRAWN: (
+        "I also withdrew your waiting messages. To send them after all, reply to this notice with "
+        "`!retry`, or write them again."
+    ),
+    NoticeKind.RETRY: "This retry repeats:",
+    NoticeKind.RETRY_PARTIAL: (
+        "Some follow-ups could not go with this retry. To send one, reply to it with `!retry`. "
+        "This retry repeats only:"
+    ),
+    NoticeKind.RETRY_UNCLEAR: (
+        "Which request do you mean? Nothing was retried. Reply to its notice with `!retry`, or "
+        "write it again."
+    ),
     NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
     NoticeKind.COMMAND_EDITED: COMMAND_EDITED,
     NoticeKind.REACTION_UNENCRYPTED: (
@@ -173,6 +187,11 @@ def find_command(text: str) -> RoomCommand | None:
     if not text.startswith(("!", "/")):
         return None
     return next((command for command in COMMANDS if command.matches(text)), None)
+
+
+def is_only_command(text: str) -> bool:
+    """Whether a message is a command that asks for no work. `/plan TEXT` is a request."""
+    return find_command(text) is not None and not re.match(r"/plan\s+\S", text, re.IGNORECASE)
 
 
 async def compose_reply(kind: str, call: Invocation) -> str | Problem | None:

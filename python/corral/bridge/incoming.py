@@ -86,6 +86,10 @@ class Mention:
     addressed: bool = True  # False: it is meant for the agent only if it answers a question
     interrupts: str | None = None  # the request that it cancels before it runs
     time_zone: str | None = None  # from the sender's profile; read only for a new schedule
+    separate: bool = False  # it has `corral.separate`, so it is no follow-up
+    is_command: bool = False  # it asks for no work of its own
+    retry_with: tuple[str, ...] = ()  # the follow-ups that go with `retry_of`
+    retry_events: tuple[str, ...] = ()  # the messages of all those jobs
 
     @property
     def prompt(self) -> str:
@@ -112,6 +116,7 @@ class Cancel:
     ghost: str = ""  # set if intake chose the target: a redelivery must not choose another
     only_ghost: bool = False  # other agents that got the same message keep it
     whole_turn: bool = False  # also cancel the messages that wait to be merged with the target
+    withdraws: bool = False  # a running target takes its sender's queued messages with it
 
     def applies_to(self, ghost: str) -> bool:
         return not self.only_ghost or ghost == self.ghost
@@ -182,7 +187,11 @@ class NoticeKind(StrEnum):
     DELAYED = "delayed"  # says what a request waits for
     AUTH_FAILED = "auth_failed"
     AGENT_REMOVED = "agent_removed"  # the ledger keeps one for each room and ghost
-    RETRY = "retry"  # only names the command: a retry is a job
+    RETRY = "retry"  # names what a retry repeats
+    RETRY_PARTIAL = "retry_partial"  # likewise, if a follow-up was left out
+    RETRY_UNCLEAR = "retry_unclear"
+    WITHDRAWN = "withdrawn"
+    HOW_TO_STOP = "how_to_stop"
     HELP = "help"
     AGENTS = "agents"
     STATUS = "status"
@@ -197,6 +206,11 @@ class NoticeKind(StrEnum):
     HELD = "held"  # likewise
     BEHIND_QUESTION = "behind_question"  # likewise
     ALERT = "alert"  # likewise; it never expires
+
+
+RETRY_CONFIRMATIONS: Final = (NoticeKind.RETRY, NoticeKind.RETRY_PARTIAL)
+# The message that these reply to may also get the agent's reply.
+SIDE_NOTES: Final = (*RETRY_CONFIRMATIONS, NoticeKind.WITHDRAWN, NoticeKind.HOW_TO_STOP)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +229,7 @@ class RoomNotice:
     command: Mention | None = field(default=None, repr=False)  # that SCHEDULE applies
     edited_ms: int | None = None  # set if `command` comes from an edit of this time
     by_power: bool = False  # the sender's power level allows pausing other people's schedules
+    named_jobs: tuple[str, ...] = ()  # its text is followed by a list of their messages
 
     @classmethod
     def in_reply(cls, kind: str, message: Mention) -> "RoomNotice":

@@ -3,6 +3,7 @@
 import re
 from typing import Final
 
+from corral.bridge import stop_phrases
 from corral.core.wire.decisions import (
     ALWAYS,
     ASSENTS,
@@ -13,11 +14,10 @@ from corral.core.wire.decisions import (
     split_words,
 )
 
-CANCEL_PATTERN: Final = r"!(?:cancel|stop)(?![\w-])"
+CANCEL_PATTERN: Final = r"(?:!(?:cancel|stop)(?![\w-])|/(?:cancel|stop)\s*\Z)"
 
 _CANCEL: Final = re.compile(CANCEL_PATTERN, re.IGNORECASE)
 _NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
-_INTERRUPTION: Final = re.compile(r"stop[,!]+\s+\S", re.IGNORECASE)
 _CODE: Final = re.compile(r"\A[1-9]\d{3}[\s,.:]{1,4}|[\s,.:]{1,4}[1-9]\d{3}\Z")
 _NUMBER: Final = re.compile(r"[1-9]\d?\.?")
 _OPTION: Final = re.compile(r"^> (?:\d+\.|-) ([^:\n]+)", re.MULTILINE)
@@ -40,7 +40,7 @@ _LENGTH_MAX: Final = 100
 
 
 def is_cancel_command(text: str) -> bool:
-    """`!cancel` or `!stop`, whatever follows."""
+    """`!cancel` or `!stop`, whatever follows, or either word alone after a slash."""
     return _CANCEL.match(text) is not None
 
 
@@ -52,12 +52,21 @@ def split_new(text: str) -> tuple[bool, str]:
 
 def is_stop(text: str, *, asking: bool = False) -> bool:
     """While the agent is `asking`, "cancel" may be one of the choices that it offers."""
-    return _consists_of(text, _STOP_WHILE_ASKING if asking else _STOP)
+    if _consists_of(text, _STOP_WHILE_ASKING if asking else _STOP):
+        return True
+    return stop_phrases.is_alone(text) and not (asking and _may_answer(text))
 
 
-def is_interruption(text: str) -> bool:
+def is_interruption(text: str, *, asking: bool = False) -> bool:
     """Whether a message stops the running turn and goes on: "Stop, wrong folder!"."""
-    return _INTERRUPTION.match(text) is not None and not is_stop(text)
+    if asking and _may_answer(text):
+        return False
+    return stop_phrases.opens_message(text) and not is_stop(text)
+
+
+def _may_answer(phrase: str) -> bool:
+    """Whether a stop phrase is also an answer, such as "no, stop" or "abort"."""
+    return begins_with_no(phrase) or "stop" not in phrase[:_LENGTH_MAX].casefold()
 
 
 def is_decision(text: str) -> bool:

@@ -14,6 +14,7 @@ from corral.bridge.incoming import Attachment, Classified, Ignored, Mention, Ref
 
 KEYS_MAX: Final = 10_000  # buckets and cached verdicts; the oldest are evicted
 PROMPT_DEFAULT_BYTES: Final = 128 * 1024
+FILES_MAX: Final = 32  # what the gateway accepts in one message
 PROMPT_SAFE_BYTES: Final = 7_168  # what a live session accepts, the smallest known limit
 UNLISTED_SENDER: Final = "sender_not_on_list"
 UNLISTED_ROOM: Final = "room_not_on_list"

@@ -109,7 +109,8 @@ async def kill_in_mid_turn(chat, shell, lab):
 
 async def retry_after_usage_limit(chat, lab):
     with lab.usage_limit(time.time() + 7200):
-        await chat.say("SAY{{after the limit}}")
+        # The confirmation quotes the start of the request, which must not pass for the reply.
+        await chat.say("Go on. " * 15 + "SAY{{after the limit}}")
         notice = shown(await chat.sees("usage limit"))["body"]
     await chat.say(re.search(r"!retry at [\d :-]+[\w/]+", notice)[0])
     await chat.sees("will run again")

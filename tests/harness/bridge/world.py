@@ -258,7 +258,11 @@ class Agent:
         task = self.tasks.get(task_id)
         if task is None:
             return TaskGone()
-        if task.view().state not in {TaskState.WORKING, TaskState.INPUT_REQUIRED}:
+        if task.view().state not in {
+            TaskState.SUBMITTED,
+            TaskState.WORKING,
+            TaskState.INPUT_REQUIRED,
+        }:
             return NotCancelable()
         task.state = TaskState.CANCELED
         return Canceled(task.view())

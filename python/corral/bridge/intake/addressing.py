@@ -92,7 +92,7 @@ async def _resolve_item(batch: Batch, item: Classified) -> Sequence[Classified]:
         results = await _reconsider_event(batch, item.position, reason)
         return results or [Ignored(item.event_id, reason, item.position)]
     if isinstance(item, Cancel):
-        return [await _add_cancel_notice(batch, item)]
+        return [await _add_cancel_notice(batch, replace(item, withdraws=True))]
     return [item]
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from corral.bridge import commands, keywords
+from corral.bridge import commands, keywords, stop_phrases
 from corral.bridge.incoming import Classified, Mention
 from corral.bridge.intake import quotes, visibility
 from corral.bridge.intake.events import Message
@@ -93,7 +93,7 @@ class Batch:
         message = facts.message
         if keywords.is_cancel_command(text) or keywords.is_stop(text):
             return True
-        if keywords.is_interruption(text):
+        if stop_phrases.may_mean_stop(text):
             return True
         if facts.mentioned is not None:
             return False

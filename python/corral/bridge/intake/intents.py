@@ -60,7 +60,7 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
         if _is_stop(facts, recipient, text, target):
             return Stop(target)
         is_addressed = target.ghost == recipient.ghost and recipient.via is not Via.QUESTION
-        if is_addressed and keywords.is_interruption(text):
+        if is_addressed and keywords.is_interruption(text, asking=target.asking):
             return Request(
                 text, may_answer=False, starts_conversation=is_new, interrupts=target.request
             )

@@ -13,7 +13,7 @@
 from dataclasses import replace
 from typing import Any, Final
 
-from corral.bridge import commands
+from corral.bridge import commands, keywords, stop_phrases
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     ANSWERED_BY,
@@ -40,7 +40,33 @@ async def resolve_message(batch: Batch, facts: Facts) -> list[Classified]:
     results = []
     for recipient in recipients.find_recipients(facts, batch.ghosts, batch.rules):
         results += await _resolve_for(batch, facts, recipient)
+    if facts.links and stop_phrases.may_mean_stop(facts.text):
+        results += _explain_stopping(batch, facts, results)
     return results
+
+
+def _explain_stopping(batch: Batch, facts: Facts, results: list[Classified]) -> list[RoomNotice]:
+    """Return the hint for a message that may mean stop, if its sender's work goes on."""
+    message = facts.message
+    earlier = [link for link in facts.open_requests if link.request != message.event_id]
+    working = {link.ghost for link in earlier} - {link.ghost for link in earlier if link.asking}
+    if results:
+        requests = [item for item in results if isinstance(item, Mention)]
+        working &= {
+            item.ghost
+            for item in requests
+            if not (item.interrupts or item.retry_of or item.separate)
+        }
+    elif message.reply_to or not (
+        keywords.is_stop(facts.text) or keywords.is_interruption(facts.text)
+    ):
+        return []  # people are talking to each other
+    for ghost in sorted(working):
+        source = message.to(ghost, "")
+        refusal = access.find_refusal(facts, ghost, batch.policy, batch.rules)
+        if not refusal and batch.policy.judge_mention(source, batch.now_s) is source:
+            return [RoomNotice.in_reply(NoticeKind.HOW_TO_STOP, source)]
+    return []
 
 
 async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list[Classified]:
@@ -56,7 +82,7 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     if refusal or isinstance(intent, Stop):
         return [_refuse(batch, facts.message.to(recipient.ghost, facts.text), refusal)]
     if isinstance(intent, Command) and intent.command is commands.RETRY:
-        return [await _resolve_retry(batch, facts, recipient, intent)]
+        return await _resolve_retry(batch, facts, recipient, intent)
     request = await _compose_within_limits(batch, facts, recipient, intent)
     if not isinstance(request, Mention):
         return [request]
@@ -77,6 +103,7 @@ def _was_answered(facts: Facts, ghost: str, intent: object) -> bool:
 def _refuse(batch: Batch, request: Mention, reason: Reason | None) -> Classified:
     """The policy limits the notices that a refused sender gets."""
     request.may_answer = False
+    request.is_command = commands.is_only_command(request.text)
     if reason in _OUTDATED:
         return Refusal(request, reason)
     verdict = batch.policy.judge_mention(request, batch.now_s)
@@ -96,6 +123,7 @@ def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
         ),
         ghost=recipient.ghost,
         whole_turn=stop.target.request != message.reply_to,
+        withdraws=True,
     )
 
 
@@ -131,19 +159,47 @@ async def _resolve_command(
 
 async def _resolve_retry(
     batch: Batch, facts: Facts, recipient: Recipient, intent: Command
-) -> Classified:
+) -> list[Classified]:
     command = prompts.build_request(facts, recipient, intent, batch.rules)
     verdict = batch.policy.judge_mention(command, batch.now_s)
     if verdict is not command:
-        return verdict
+        return [verdict]
+    if await retries.was_handled(batch, command):
+        return []
     is_named = command.text != facts.event["content"].get("body", "").strip()
-    job = await batch.store.retry_target(command, command.ghost if is_named else None)
-    request = await repeat_job(batch, command, job, visibility.sent_ms(facts.event))
-    if isinstance(request, Refusal) or not is_creation(command.text):
-        return request
+    found = await batch.store.find_retry_candidates(command, command.ghost if is_named else None)
+    if not found or retries.follows_new_request(batch, command):
+        return [Refusal(command, Reason.NOTHING_TO_RETRY)]
+    if len(found) > 1:
+        question = RoomNotice.in_reply(NoticeKind.RETRY_UNCLEAR, command)
+        return [replace(question, named_jobs=tuple(group[0] for group in found))]
+    request = await repeat_jobs(batch, command, found[0], visibility.sent_ms(facts.event))
+    if isinstance(request, Refusal):
+        return [request]
+    if not is_creation(command.text):
+        return [request, retries.make_confirmation(request, found[0])]
     request.text = command.text
     request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)
-    return replace(RoomNotice.in_reply(NoticeKind.SCHEDULE, request), command=request)
+    return [replace(RoomNotice.in_reply(NoticeKind.SCHEDULE, request), command=request)]
+
+
+async def repeat_jobs(
+    batch: Batch, command: Mention, job_ids: list[str], asked_ms: int
+) -> Mention | Refusal:
+    """Repeat the first job, with those of its follow-ups that may run, as far as they fit."""
+    jobs = {job["job_id"]: job for job in await batch.store.read_requests(job_ids)}
+    head = jobs.pop(job_ids[0], None) if job_ids else None
+    request = await repeat_job(batch, command, head, asked_ms)
+    if isinstance(request, Refusal):
+        return request
+    for job in jobs.values():
+        follow_up = None if job["retried_by"] else await repeat_job(batch, command, job, asked_ms)
+        if isinstance(follow_up, Mention):
+            joined = retries.add_follow_up(request, follow_up, batch.rules)
+            if joined is None:
+                break
+            request = joined
+    return request
 
 
 async def repeat_job(batch: Batch, command: Mention, job: Any, asked_ms: int) -> Mention | Refusal:

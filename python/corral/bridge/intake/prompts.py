@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+from corral.bridge import commands
 from corral.bridge.context_keys import ContextKey
 from corral.bridge.incoming import UNTRUSTED, Mention
 from corral.bridge.intake import answers, history, mentions, quotes, visibility
@@ -116,6 +117,8 @@ def build_request(
         request.may_answer = False
     elif isinstance(intent, Request):
         request.may_answer, request.interrupts = intent.may_answer, intent.interrupts
+    request.separate = bool(message.content.get(SEPARATE))
+    request.is_command = commands.is_only_command(intent.text)
     request.untrusted = facts.event.get(UNTRUSTED)
     request.needs_mention = facts.is_contested
     request.addressed = recipient.via is not Via.QUESTION or not request.may_answer

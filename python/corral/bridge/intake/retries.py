@@ -4,11 +4,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from corral.bridge import commands, keywords
-from corral.bridge.incoming import Mention
+from corral.bridge import commands, ids, keywords
+from corral.bridge.incoming import Mention, NoticeKind, RoomNotice
 from corral.bridge.intake import events, mentions
 from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.visibility import Reader
+from corral.bridge.limits import FILES_MAX, PROMPT_SAFE_BYTES, RoomRules
 from corral.bridge.matrix.fields import as_dict
 
 
@@ -44,4 +45,51 @@ def join_requests(command: Mention, parts: Sequence[Mention], job_id: str) -> Me
         attachments=tuple(file for part in parts for file in part.attachments),
         context_key=parts[0].context_key,
         retry_of=job_id,
+        retry_events=tuple(part.event_id for part in parts),
+        is_command=parts[0].is_command,
+    )
+
+
+def add_follow_up(request: Mention, follow_up: Mention, rules: RoomRules) -> Mention | None:
+    """Return one retry for both, or None if they cannot share a turn."""
+    if commands.find_command(request.text) or commands.find_command(follow_up.text):
+        return None
+    joined = replace(
+        request,
+        text=f"{request.text}\n\n{follow_up.text}",
+        attachments=request.attachments + follow_up.attachments,
+        retry_with=(*request.retry_with, follow_up.retry_of or ""),
+        retry_events=request.retry_events + follow_up.retry_events,
+    )
+    max_bytes = rules.prompt_max_bytes.get(request.ghost, PROMPT_SAFE_BYTES)
+    if len(joined.prompt.encode()) > max_bytes:
+        joined.history = ""
+    fits = len(joined.prompt.encode()) <= max_bytes and len(joined.attachments) <= FILES_MAX
+    return joined if fits and not rules.refusal(joined.attachments) else None
+
+
+def make_confirmation(request: Mention, wanted: Sequence[str]) -> RoomNotice:
+    """Return the notice that names the retry's messages, and says if it lacks a wanted job."""
+    is_whole = len(request.retry_with) + 1 == len(wanted)
+    return replace(
+        RoomNotice.in_reply(NoticeKind.RETRY if is_whole else NoticeKind.RETRY_PARTIAL, request),
+        notice_id=ids.room_notice(NoticeKind.RETRY, request.event_id, request.ghost),
+        named_jobs=(ids.job(request.event_id, request.ghost),),
+    )
+
+
+async def was_handled(batch: Batch, command: Mention) -> bool:
+    """Whether the command was delivered before. By now it could mean another request."""
+    source = command.event_id, command.sender, command.room_id
+    kinds = {kind for _, kind in await batch.store.find_commands(*source)}
+    return NoticeKind.RETRY_UNCLEAR in kinds or bool(await batch.store.recipients(*source))
+
+
+def follows_new_request(batch: Batch, command: Mention) -> bool:
+    """Whether the sender has moved on in this transaction, which the ledger does not have yet."""
+    return command.reply_to is None and any(
+        (item.sender, item.room_id) == (command.sender, command.room_id)
+        and command.thread_root in (None, item.thread_root)
+        for item in batch.results
+        if isinstance(item, Mention) and not item.is_command and item.event_id != command.event_id
     )

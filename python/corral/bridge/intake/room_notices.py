@@ -14,8 +14,10 @@ from typing import Any, Final
 from corral.bridge import commands, crashpoints, periodic
 from corral.bridge.commands import AgentProfile, Invocation
 from corral.bridge.domain import DELIVERY_BUDGET_S
-from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger.conversations import SQL
+from corral.bridge.incoming import SIDE_NOTES, NoticeKind
+from corral.bridge.intake import named_messages
+from corral.bridge.intake.lookups import Lookups
+from corral.bridge.ledger.conversations import SQL, Conversations
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy
@@ -123,6 +125,10 @@ class RoomNotices:
                 sign = messages.waiting_sign(row["reply_to"])
                 return await self._send_once(row, "m.reaction", sign)
         text = await self._compose_text(row) if ghost in self.agents else None
+        if isinstance(text, str) and row["named_jobs"]:
+            store = Conversations(self.ledger)
+            lookups = Lookups(self.client, self.directory, store)
+            text += f"\n\n{await named_messages.list_messages(store, lookups, row)}"
         return await self._post(row, text) if isinstance(text, str) else text
 
     async def _post(self, row: Any, text: str) -> Sent | Problem:
@@ -131,7 +137,7 @@ class RoomNotices:
         content = await run_renderer(
             text, lambda: messages.room_notice(text, place, our_id=row["notice_id"])
         )
-        if row["kind"] == NoticeKind.DELAYED:
+        if row["kind"] in (NoticeKind.DELAYED, *SIDE_NOTES):
             content = {**content, messages.PARTIAL: True}
         if row["notify"]:
             is_alert = row["kind"] == NoticeKind.ALERT

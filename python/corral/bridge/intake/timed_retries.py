@@ -8,8 +8,8 @@ import time
 
 from corral.bridge import ids
 from corral.bridge.domain import Reason
-from corral.bridge.incoming import Admission, Incoming, Mention, Refusal
-from corral.bridge.intake import pipeline
+from corral.bridge.incoming import Admission, Classified, Incoming, Mention, NoticeKind, Refusal
+from corral.bridge.intake import pipeline, retries
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.facts import Batch
 from corral.bridge.matrix.fields import as_dict
@@ -20,16 +20,16 @@ from corral.core.errors import UnavailableError
 async def admit_retry(addressing: Addressing, admission: Admission, schedule: Schedule) -> bool:
     """Store the job or its refusal. False if the homeserver is unavailable."""
     try:
-        request = await _read_request(addressing.start_batch([], time.monotonic()), schedule)
+        items = await _read_request(addressing.start_batch([], time.monotonic()), schedule)
     except UnavailableError:
         return False
     txn_id = f"retry-{ids.job(schedule.event_id or '', schedule.ghost)}"
     digest = hashlib.sha256(txn_id.encode()).digest()
-    await admission.admit(Incoming(txn_id, digest, (), (request,)))
+    await admission.admit(Incoming(txn_id, digest, (), items))
     return True
 
 
-async def _read_request(batch: Batch, schedule: Schedule) -> Mention | Refusal:
+async def _read_request(batch: Batch, schedule: Schedule) -> tuple[Classified, ...]:
     command = Mention(
         event_id=schedule.event_id or "",
         room_id=schedule.room_id,
@@ -40,13 +40,16 @@ async def _read_request(batch: Batch, schedule: Schedule) -> Mention | Refusal:
         thread_root=schedule.thread_root,
         plain=schedule.plain,
         may_answer=False,
+        is_command=True,
     )
     members = await batch.lookups.members(command.ghost, command.room_id)
     states = {event.get("state_key"): as_dict(event, "content") for event in members}
     if as_dict(states.get(command.sender)).get("membership") != "join":
-        return Refusal(command, Reason.SENDER_NOT_ALLOWED)
-    job = await batch.store.retry_target(command, command.ghost, schedule.retry_job)
-    request = await pipeline.repeat_job(batch, command, job, int(time.time() * 1000))
-    if isinstance(request, Mention):
-        request.context_key = schedule.context_key
-    return request
+        return (Refusal(command, Reason.SENDER_NOT_ALLOWED),)
+    named = await batch.store.list_timed_jobs(command)
+    request = await pipeline.repeat_jobs(batch, command, named, int(time.time() * 1000))
+    if isinstance(request, Refusal):
+        return (request,)
+    request.context_key = schedule.context_key
+    notice = retries.make_confirmation(request, named)
+    return (request, notice) if notice.kind == NoticeKind.RETRY_PARTIAL else (request,)

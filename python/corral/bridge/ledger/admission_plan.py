@@ -35,7 +35,7 @@ from corral.bridge.incoming import (
 )
 from corral.bridge.ledger.budgets import Denial
 from corral.bridge.ledger.snapshot import LedgerSnapshot, OpenJob
-from corral.bridge.origins import RULES_OF
+from corral.bridge.origins import RULES_OF, Origin
 
 # Rate limits apply to new jobs, not to answers.
 _MAY_ANSWER: Final = frozenset({None, *RATE_LIMITS, Reason.LOOP})
@@ -180,7 +180,14 @@ class _Planner:
         if mention.interrupts:
             source = mention.event_id, mention.room_id, mention.sender, mention.interrupts
             self._cancel_jobs(
-                Cancel(*source, 0, ghost=mention.ghost, only_ghost=True, whole_turn=True)
+                Cancel(
+                    *source,
+                    0,
+                    ghost=mention.ghost,
+                    only_ghost=True,
+                    whole_turn=True,
+                    withdraws=True,
+                )
             )
         # Checked after deduplication: a redelivered prompt must not answer its own job's question.
         verdict = self._judge_answer(mention) if mention.may_answer else None
@@ -206,7 +213,7 @@ class _Planner:
             denial = Denial(job_id, reason, mention.room_id, mention.ghost, mention.sender)
             self._plan.windowed.append(denial)
         flagged = mention.mergeable or mention.plain or mention.retry_of
-        if mention.attachments or mention.context_key or flagged:
+        if mention.attachments or mention.context_key or flagged or _stands_alone(mention):
             self._plan.detailed.append(self._plan.jobs[-1])
         if reason is None and mention.may_answer:
             self._plan_aside(job_id, mention)
@@ -303,8 +310,7 @@ class _Planner:
 
     def _cancel_jobs(self, cancel: Cancel) -> bool:
         """Cancel every job of the target: one message can address several agents."""
-        admitted = [_as_open_job(job) for job in self._plan.jobs if job.reason is None]
-        jobs = [job for job in (*self._known.jobs, *admitted) if job.room_id == cancel.room_id]
+        jobs = self._list_open_jobs(cancel.room_id)
         targets: dict[str, OpenJob] = {}
         for index, job in enumerate(jobs):
             named = cancel.target in (job.event_id, job.thread_root, *job.ours, *job.merged)
@@ -312,8 +318,43 @@ class _Planner:
             if named and allowed and cancel.applies_to(job.ghost):
                 followers = _list_followers(job, jobs[index + 1 :]) if cancel.whole_turn else []
                 targets |= {one.job_id: one for one in (job, *followers)}
-        results = [self._cancel_job(job, cancel) for job in targets.values()]
-        return any(results)
+        has_effect = False
+        while targets:
+            job = targets.pop(next(iter(targets)))
+            has_effect |= self._cancel_job(job, cancel)
+            if cancel.withdraws and _is_own_turn(job, cancel):
+                queued = _list_queued(job, jobs)
+                has_effect |= self._withdraw_jobs(job, queued, cancel)
+                for other in queued:  # in a thread, they are targets too
+                    targets.pop(other.job_id, None)
+        return has_effect
+
+    def _list_open_jobs(self, room_id: str) -> list[OpenJob]:
+        admitted = [_as_open_job(job) for job in self._plan.jobs if job.reason is None]
+        for job in admitted:
+            if question := self._plan.asides.get(job.job_id):
+                job.aside_to = question.job_id
+        return [job for job in (*self._known.jobs, *admitted) if job.room_id == room_id]
+
+    def _withdraw_jobs(self, head: OpenJob, queued: Sequence[OpenJob], cancel: Cancel) -> bool:
+        """Cancel the follow-ups of a stopped job, with one notice. False if it has none."""
+        ended = {control.job_id for control in self._plan.canceled}
+        wanted = [job for job in queued if job.job_id not in ended and _is_follow_up(head, job)]
+        withdrawn = tuple(job.job_id for job in wanted if self._cancel_job(job, cancel))
+        if not withdrawn:
+            return False
+        notice = RoomNotice(
+            notice_id=ids.room_notice(NoticeKind.WITHDRAWN, withdrawn[0], head.ghost),
+            kind=NoticeKind.WITHDRAWN,
+            room_id=head.room_id,
+            ghost=head.ghost,
+            sender=head.sender,
+            reply_to=wanted[0].event_id,
+            thread_root=wanted[0].thread_root,
+            named_jobs=withdrawn,
+        )
+        self._plan.notices.append(notice)
+        return True
 
     def _plan_redaction(self, redaction: Redaction) -> None:
         """Drop a waiting job silently, even one of this transaction. Cancel a running one."""
@@ -328,7 +369,10 @@ class _Planner:
             if waits and redaction.target == job.event_id:
                 self._plan.waiting.add(job.job_id)
             elif allowed and redaction.target in (job.event_id, *job.merged):
-                self._cancel_job(job, Cancel(*source, redaction.target, redaction.position))
+                cancel = Cancel(*source, redaction.target, redaction.position)
+                if self._cancel_job(job, cancel) and _is_own_turn(job, cancel):
+                    queued = _list_queued(job, self._list_open_jobs(job.room_id))
+                    self._withdraw_jobs(job, queued, cancel)
 
     def _take_key(self, event_id: str, ghost: str) -> bool:
         """Mark an event that makes no job as seen. False if it was seen before."""
@@ -381,6 +425,34 @@ def _list_followers(head: OpenJob, later: Sequence[OpenJob]) -> list[OpenJob]:
     return list(takewhile(lambda job: may_share_turn(head, job), queued))
 
 
+def _is_own_turn(job: OpenJob, cancel: Cancel) -> bool:
+    """Whether a person stops their own work, rather than picking one message from the queue."""
+    has_started = job.state is not State.PENDING or job.leased
+    is_own = job.sender == cancel.sender and job.origin in (Origin.MESSAGE, Origin.LATE)
+    return is_own and (has_started or cancel.whole_turn)
+
+
+def _list_queued(head: OpenJob, jobs: Sequence[OpenJob]) -> list[OpenJob]:
+    """Return the sender's other jobs that wait in the conversation, here or in the gateway."""
+    place = head.sender, head.ghost, head.context_key or head.room_id
+    return [
+        job
+        for job in jobs
+        if job is not head and (job.sender, job.ghost, job.context_key or job.room_id) == place
+        if job.state in (State.PENDING, State.A2A_PREPARED) or job.wait_cause
+    ]
+
+
+def _is_follow_up(head: OpenJob, job: OpenJob) -> bool:
+    """An aside to work that is stopped is withheld instead, with a notice of its own."""
+    is_withheld = job.aside_to == head.job_id and head.state is not State.REPLY_PENDING
+    return job.origin == Origin.MESSAGE and not (job.stands_alone or job.closing or is_withheld)
+
+
+def _stands_alone(message: Mention) -> bool:
+    return message.is_command or message.separate
+
+
 def _as_open_job(new: NewJob) -> OpenJob:
     request = new.mention
     return OpenJob(
@@ -397,6 +469,7 @@ def _as_open_job(new: NewJob) -> OpenJob:
         controls=0,
         context_key=request.context_key,
         mergeable=request.mergeable,
+        stands_alone=_stands_alone(request),
     )
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason, State
-from corral.bridge.incoming import Continuation, Incoming, Mention, NoticeKind, Refusal
+from corral.bridge.incoming import SIDE_NOTES, Continuation, Incoming, Mention, NoticeKind, Refusal
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ledger.snapshot import LedgerSnapshot
@@ -22,6 +22,7 @@ _HINT_REASONS: Final = (
     Reason.DEVICE_UNVERIFIED,
 )
 _HINT_KINDS: Final = (
+    *SIDE_NOTES,
     NoticeKind.ASIDE,
     NoticeKind.BEHIND_QUESTION,
     NoticeKind.DELAYED,

@@ -9,9 +9,18 @@ from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import add_branch, remove_branch
 from corral.bridge.domain import RETRYABLE, ScheduleLimits
-from corral.bridge.incoming import Edit, Mention, NoticeKind, RoomNotice, pack_attachments
+from corral.bridge.incoming import (
+    RETRY_CONFIRMATIONS,
+    SIDE_NOTES,
+    Edit,
+    Mention,
+    NoticeKind,
+    RoomNotice,
+    pack_attachments,
+)
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.retry_choice import PastJob, find_candidates
 from corral.bridge.schedules import commands, edits, retries, store
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
@@ -20,6 +29,7 @@ SQL: Final = load_sql("corral.bridge", "sql/conversations.sql")
 _INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
 _DEFAULT_LIMITS: Final = ScheduleLimits()
 _NOT_COMMANDS: Final = (
+    *SIDE_NOTES,
     NoticeKind.AGENT_REMOVED,
     NoticeKind.ASIDE,
     NoticeKind.AUTH_FAILED,
@@ -89,12 +99,28 @@ class Conversations:
     async def retry_target(
         self, command: Mention, ghost: str | None, job_id: str | None = None
     ) -> Any:
-        """Return the job that a `!retry` refers to, with the ids of its messages."""
-        source = command.event_id, command.sender, command.room_id
-        anchor = command.reply_to or command.thread_root
-        return await self._ledger.fetchrow(
-            SQL["retry_target"], *source, RETRYABLE, ghost, anchor, job_id
+        """Return the job that a `!retry` refers to. Unused; releases 0.3 to 0.5 export it."""
+        found = [[job_id]] if job_id else await self.find_retry_candidates(command, ghost)
+        return next(iter(await self.read_requests(found[0])), None) if len(found) == 1 else None
+
+    async def find_retry_candidates(self, command: Mention, ghost: str | None) -> list[list[str]]:
+        """Return the jobs that a `!retry` could mean, each with its follow-ups."""
+        if named := await self.list_timed_jobs(command):  # an edit changes only the time
+            return [named]
+        place = command.room_id, ghost, command.reply_to, command.thread_root
+        rows = await self._ledger.fetch(SQL["past_jobs"], command.sender, *place, RETRYABLE)
+        groups = find_candidates([PastJob(**row) for row in rows], is_reply=bool(command.reply_to))
+        return [[job.job_id for job in group] for group in groups]
+
+    async def list_timed_jobs(self, command: Mention) -> list[str]:
+        """Return the jobs that a `!retry at` named when it was confirmed."""
+        return (
+            await self._ledger.fetchval(SQL["timed_jobs"], command.event_id, command.sender) or []
         )
+
+    async def read_requests(self, job_ids: Sequence[str]) -> Sequence[Any]:
+        """Return the jobs in order, with the ids of their messages."""
+        return await self._ledger.fetch(SQL["requests"], job_ids)
 
     async def knows_room(self, room_id: str) -> bool:
         return bool(await self._ledger.fetchval(SQL["knows_room"], room_id))
@@ -117,10 +143,16 @@ async def write(
         details = pack_attachments(job.mention.attachments), job.mention.context_key
         flags = job.mention.mergeable, job.mention.plain
         await connection.execute(SQL["job_details"], job.job_id, *details, *flags)
-        if job.mention.retry_of and job.reason is None:
+        request = job.mention
+        # A refused retry is only a command, so it does not hide the failure.
+        is_command = request.is_command or bool(request.retry_of and job.reason)
+        if is_command or request.separate:
             await connection.execute(
-                SQL["claim_retry"], job.job_id, job.mention.retry_of, RETRYABLE
+                SQL["mark_standalone"], job.job_id, is_command, request.separate
             )
+        if request.retry_of and job.reason is None:
+            claim = request.retry_of, RETRYABLE, request.retry_with, request.retry_events or None
+            await connection.execute(SQL["claim_retry"], job.job_id, *claim)
     for edit in plan.edits:
         await _write_edit(connection, edit, plan)
     for control in plan.controls:
@@ -134,7 +166,20 @@ async def write(
             notice.sender, notice.reply_to, notice.thread_root,
         )  # fmt: skip
         if added:
+            await _name_jobs(connection, notice)
             await _apply(connection, notice, plan, limits)
+
+
+async def _name_jobs(connection: Connection, notice: RoomNotice) -> None:
+    named = notice.named_jobs
+    if notice.command and notice.command.retry_of:
+        named = (notice.command.retry_of, *notice.command.retry_with)
+    if named:
+        await connection.execute(SQL["name_jobs"], notice.notice_id, named)
+    if notice.kind == NoticeKind.WITHDRAWN:
+        await connection.execute(SQL["mark_withdrawn"], notice.notice_id, named)
+    elif notice.kind in RETRY_CONFIRMATIONS:
+        await connection.execute(SQL["drop_confirmation"], notice.notice_id)
 
 
 async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
@@ -143,6 +188,9 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
     version = storable(request.prompt), pack_attachments(request.attachments), edit.sent_ms
     await connection.execute(_INTAKE["lock_job"], job_id)
     if await connection.fetchval(_INTAKE["edit"], job_id, request.sender, *version):
+        await connection.execute(
+            SQL["mark_standalone"], job_id, request.is_command, request.separate
+        )
         plan.edited.append((job_id, edit.event_id))
     elif edit.otherwise:
         plan.notices.append(edit.otherwise)

@@ -36,9 +36,9 @@ def continuation_end(
     return "answered", control.control_id, state.value, code and error_code(code)
 
 
-def failure_details(cause: str | None, *, retryable: bool) -> Change:
+def failure_details(cause: str | None, *, retryable: bool, is_early: bool = False) -> Change:
     """The transition that explains a failed run, for a commit together with its result."""
-    return "explain_failure", cause, retryable
+    return "explain_failure", cause, retryable, is_early
 
 
 def owed_cancellation() -> Change:

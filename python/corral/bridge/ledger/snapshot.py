@@ -62,6 +62,9 @@ class OpenJob:
     question_txn_id: str | None = None
     closing: bool = False  # a cancellation has closed its question, or is about to
     overtaken: bool = False  # see `answers.mark_overtaken`
+    stands_alone: bool = False  # a command, or a message with `corral.separate`
+    aside_to: str | None = None
+    wait_cause: str | None = None
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":

@@ -66,7 +66,7 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     ),
     Reason.NOTHING_TO_RETRY: (
         "You have nothing to retry here. !retry repeats a request once, if it failed or its "
-        "outcome is unknown."
+        "outcome is unknown. For an earlier request, reply to its notice with !retry."
     ),
     Reason.GHOST_MUTED: (
         "That agent may not write in this room, so the request was not run. Raise its power level."

@@ -119,7 +119,10 @@ async def _schedule_retry(
     try:
         timing = await asyncio.to_thread(parse_whole, when, written_at, zone)
         notes = await asyncio.to_thread(find_misreads, when, "", written_at, zone)
-        return notes.add_to(await retries.create_retry(connection, by, job_id, timing, limits))
+        reply = await retries.create_retry(
+            connection, by, job_id, timing, limits, command.retry_with
+        )
+        return notes.add_to(reply)
     except RecurrenceError as error:
         problem = str(error).replace(FORMS, retries.FORMS)
         return f"Not scheduled: {problem}. `!retry` alone runs it now."

@@ -19,6 +19,7 @@ async def create_retry(
     job_id: str,
     timing: tuple[Recurrence, datetime],
     limits: ScheduleLimits,
+    follow_ups: tuple[str, ...] = (),
 ) -> str:
     """Replace any earlier time for the job, and return the reply. Raises `ScheduleError`."""
     recurrence, due_at = timing
@@ -26,14 +27,14 @@ async def create_retry(
         raise ScheduleError(f"a retry runs only once, so write a time like {FORMS}")
     if not await connection.fetchval(SQL["can_retry"], job_id, by.event_id):
         raise ScheduleError("that request has already been retried")
-    earlier = await connection.fetchval(SQL["retries_of_job"], job_id)
+    earlier = await connection.fetchval(SQL["retries_of_job"], [job_id, *follow_ups])
     created = await store.create_schedule(connection, by, timing, "!retry", limits, quiet=False)
-    await connection.execute(SQL["set_retry_job"], created.schedule_id, job_id)
+    await connection.execute(SQL["set_retry_job"], created.schedule_id, job_id, follow_ups)
     await store.end_schedules(connection, earlier, StopReason.REQUESTED, by.sender)
     instead = " instead" if earlier else ""
     return (
         f"Your request will run again on {recurrence.format_instant(due_at)}{instead}. "
-        f"`!unschedule {created.schedule_id}` cancels that, and `!retry` runs it now."
+        f"`!unschedule {created.schedule_id}` cancels that, and a reply with `!retry` runs it now."
     )
 
 

@@ -61,37 +61,79 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
    AND ($3::text IS NULL OR $3 IN (thread_root, event_id, primary_event_id, edit_event_id))
  ORDER BY seq DESC LIMIT 1;
 
--- name: retry_target
--- The job that `!retry` ($1) of sender $2 in room $3 means: the latest retryable one, by default
--- one with a reason in $4, of agent $5 if that is set, preferring one that the event $6 belongs to. `events` are its messages.
--- A timed retry names its job in $7. That job stays eligible until a day after the schedule's end.
-SELECT d.job_id, d.ghost, first.room_id,
-       first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
-                                WHERE merged_into = first.job_id ORDER BY seq) AS events
+-- name: past_jobs
+-- The recent jobs of sender $1 in room $2, of agent $3 if that is set, for a `!retry` that replies
+-- to $4 in the thread $5. By default, the reasons $6 are retryable. The jobs of a timed retry stay
+-- recent until a day after the schedule's end.
+WITH notices AS MATERIALIZED (
+    SELECT * FROM bridge_room_notices WHERE room_id = $2 AND (kind = 'new' OR event_id IN ($4, $5))
+)
+SELECT d.job_id, d.reason, d.cause, d.created_at, d.is_command, d.separate, d.withdrawn_by,
+       coalesce(d.reply_pending_at, d.terminal_at) AS ended_at,
+       ARRAY[d.ghost, d.room_id, d.thread_root, split_part(d.context_key, E'\n', 1),
+             (SELECT count(*)::text FROM notices AS n
+               WHERE kind = 'new' AND n.ghost = d.ghost
+                 AND (n.created_at < d.created_at OR n.reply_to = d.event_id))] AS conversation,
+       (d.retried_by IS NULL
+        AND (coalesce(d.retryable, d.reason = ANY ($6::text[]))
+             OR d.withdrawn_by IS NOT NULL AND d.reason IN ('canceled', 'task_canceled'))
+       ) IS TRUE AS can_retry,
+       (d.retry_of IS NULL AND d.input_generation = 0
+        AND (d.failed_early OR d.reason = 'agent_unreachable')) IS TRUE AS failed_early,
+       ($4 = ANY (own.events)) IS TRUE AS is_replied_to,
+       ($5 IS NULL OR $5 = ANY (own.events || d.thread_root)) IS TRUE AS is_in_view
+  FROM bridge_delegations AS d,
+       LATERAL (SELECT ARRAY[d.event_id, d.primary_event_id, d.edit_event_id, d.notice_event_id,
+                             d.progress_event_id] || d.part_event_ids || d.retry_events
+                       || ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id)
+                       || ARRAY(SELECT event_id FROM notices WHERE d.job_id = ANY (named_jobs))
+                       AS events) AS own
+ WHERE d.sender = $1 AND coalesce(d.moved_to, d.room_id) = $2 AND d.origin = 'message'
+   AND d.ghost = coalesce($3, d.ghost)
+   AND (d.terminal_at IS NULL OR d.terminal_at > statement_timestamp() - interval '24 hours'
+        OR d.job_id IN (SELECT unnest(retry_job || retry_with) FROM bridge_schedules
+                         WHERE retry_job IS NOT NULL
+                           AND (state <> 'ended'
+                                OR stopped_at > statement_timestamp() - interval '24 hours')))
+ ORDER BY d.seq;
+
+-- name: timed_jobs
+-- The jobs that the `!retry at` in message $1 of sender $2 has named.
+SELECT retry_job || retry_with FROM bridge_schedules
+ WHERE event_id = $1 AND owner = $2 AND retry_job IS NOT NULL ORDER BY state = 'ended' LIMIT 1;
+
+-- name: requests
+-- The jobs $1 in order, each with the ids of its messages.
+SELECT d.job_id, d.ghost, d.retried_by, first.room_id,
+       coalesce(d.retry_events,
+                first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
+                                         WHERE merged_into = first.job_id ORDER BY seq)) AS events
   FROM bridge_delegations AS d
   JOIN bridge_delegations AS first ON first.job_id = coalesce(d.retry_of, d.job_id)
-  LEFT JOIN bridge_schedules AS timed ON timed.retry_job = d.job_id
- WHERE d.sender = $2 AND coalesce(d.job_id = $7, coalesce(d.moved_to, d.room_id) = $3)
-   AND d.origin = 'message' AND d.ghost = coalesce($5, d.ghost)
-   AND coalesce(d.retryable, d.reason = ANY ($4::text[]))
-   -- After a failure people often ask again. Then only a reply to it means the failed request.
-   AND (d.retryable IS NULL OR d.retried_by IS NOT NULL OR timed.state <> 'ended'
-        OR $6 IN (d.event_id, d.primary_event_id, d.edit_event_id)
-        OR NOT EXISTS (SELECT FROM bridge_delegations AS later
-                        WHERE later.seq > d.seq AND later.attempts > 0 AND later.origin = 'message'
-                          AND (later.room_id, later.ghost, later.sender) = ($3, d.ghost, $2)
-                          AND later.thread_root IS NOT DISTINCT FROM d.thread_root))
-   AND (d.terminal_at IS NULL OR timed.state <> 'ended'
-        OR greatest(d.terminal_at, timed.stopped_at) > statement_timestamp() - interval '24 hours')
- ORDER BY EXISTS (SELECT FROM bridge_delegations WHERE job_id = d.retried_by AND event_id = $1) DESC,
-          ($6 IN (d.event_id, d.thread_root, d.primary_event_id, d.edit_event_id)) IS TRUE DESC,
-          d.seq DESC
- LIMIT 1;
+ WHERE d.job_id = ANY ($1::text[]) ORDER BY d.seq;
+
+-- name: mark_standalone
+UPDATE bridge_delegations SET is_command = $2, separate = $3 WHERE job_id = $1;
+
+-- name: mark_withdrawn
+-- The room notice $1 speaks for the cancelled jobs $2.
+UPDATE bridge_delegations SET withdrawn_by = $1, notice_pending = NULL WHERE job_id = ANY ($2::text[]);
+
+-- name: name_jobs
+UPDATE bridge_room_notices SET named_jobs = $2 WHERE notice_id = $1;
+
+-- name: drop_confirmation
+-- The notice $1 is not posted if its retry was refused.
+UPDATE bridge_room_notices AS n SET done_at = statement_timestamp()
+ WHERE notice_id = $1
+   AND NOT EXISTS (SELECT FROM bridge_delegations
+                    WHERE job_id = ANY (n.named_jobs) AND retry_of IS NOT NULL);
 
 -- name: claim_retry
 -- Let the new job $1 repeat job $2, if that has the same sender and agent, a reason in $3 and no
 -- retry yet. Otherwise deny the new job. The asker has dealt with the old one, so it is resolved.
 -- A timed retry also needs its schedule to be still active. Any claim ends the job's schedule.
+-- The follow-ups $4 are claimed with it, all or none. $5: the messages of all these jobs.
 WITH timed AS (
     SELECT event_id, state FROM bridge_schedules WHERE retry_job = $2 FOR UPDATE
 ), old AS (
@@ -102,20 +144,23 @@ WITH timed AS (
            resolved_by = coalesce(o.resolved_by, o.sender),
            resolved_note = coalesce(o.resolved_note, 'retried as job ' || $1)
       FROM bridge_delegations AS n
-     WHERE o.job_id = $2 AND n.job_id = $1 AND (o.sender, o.ghost) = (n.sender, n.ghost)
-       AND coalesce(o.retryable, o.reason = ANY ($3::text[])) AND o.retried_by IS NULL
+     WHERE o.job_id = ANY ($2 || $4::text[]) AND n.job_id = $1
+       AND (o.sender, o.ghost) = (n.sender, n.ghost) AND o.retried_by IS NULL
+       AND (coalesce(o.retryable, o.reason = ANY ($3::text[])) OR o.withdrawn_by IS NOT NULL)
+       AND NOT EXISTS (SELECT FROM bridge_delegations
+                        WHERE job_id = ANY ($2 || $4::text[]) AND retried_by IS NOT NULL)
        AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
-    RETURNING coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
+    RETURNING o.job_id AS claimed, coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
               o.repeats_work OR o.attempts > o.never_left OR o.task_id IS NOT NULL AS was_sent
 ), unscheduled AS (
     UPDATE bridge_schedules
        SET state = 'ended', reason = 'finished', prompt = NULL, next_at = NULL, wake_at = NULL,
            runs = (event_id = old.command)::integer, stopped_at = statement_timestamp(),
            generation = generation + 1
-      FROM old WHERE retry_job = $2 AND state <> 'ended'
+      FROM old WHERE retry_job = claimed AND state <> 'ended'
 ), linked AS (
-    UPDATE bridge_delegations SET retry_of = old.first, repeats_work = old.was_sent
-      FROM old WHERE job_id = $1
+    UPDATE bridge_delegations SET retry_of = old.first, repeats_work = old.was_sent, retry_events = $5
+      FROM old WHERE job_id = $1 AND claimed = $2
 )
 UPDATE bridge_delegations
    SET state = 'denied', reason = 'nothing_to_retry', notice_pending = 'nothing_to_retry',

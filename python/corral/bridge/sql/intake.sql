@@ -45,6 +45,7 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                'leased', lease_owner IS NOT NULL,
                'input_generation', input_generation, 'origin', origin, 'context_key', context_key,
                'mergeable', mergeable, 'asks_approval', asks_approval, 'choices', choices,
+               'stands_alone', is_command OR separate, 'aside_to', aside_to, 'wait_cause', wait_cause,
                'question_event', q.question_event, 'question_txn_id', q.question_txn_id,
                'asked_s', extract(epoch FROM statement_timestamp() - q.asked_at),
                'closing', EXISTS (SELECT FROM bridge_delegation_controls AS c

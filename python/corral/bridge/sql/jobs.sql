@@ -199,8 +199,8 @@ WITH job AS (
 SELECT job.*, (SELECT count(*) FROM woken) AS woken FROM job;
 
 -- name: explain_failure
--- Precedes `result`. $4 the cause, $5 whether `!retry` applies.
-UPDATE bridge_delegations SET generation = generation + 1, cause = $4, retryable = $5
+-- Precedes `result`. $4 the cause, $5 whether `!retry` applies, $6 whether no work was done.
+UPDATE bridge_delegations SET generation = generation + 1, cause = $4, retryable = $5, failed_early = $6
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 

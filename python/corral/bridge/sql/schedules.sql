@@ -83,10 +83,10 @@ SELECT retried_by IS NULL AND NOT EXISTS (SELECT FROM bridge_delegations WHERE e
   FROM bridge_delegations WHERE job_id = $1;
 
 -- name: set_retry_job
-UPDATE bridge_schedules SET retry_job = $2 WHERE schedule_id = $1;
+UPDATE bridge_schedules SET retry_job = $2, retry_with = $3 WHERE schedule_id = $1;
 
 -- name: retries_of_job
-SELECT ARRAY(SELECT schedule_id FROM bridge_schedules WHERE retry_job = $1 AND state <> 'ended');
+SELECT ARRAY(SELECT schedule_id FROM bridge_schedules WHERE retry_job = ANY ($1::text[]) AND state <> 'ended');
 
 -- name: retries_in_context
 SELECT * FROM bridge_schedules

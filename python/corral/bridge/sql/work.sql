@@ -194,7 +194,8 @@ WITH retried AS (
     SELECT job_id, retry_of FROM bridge_delegations
      WHERE retry_of IS NOT NULL AND (terminal_at < statement_timestamp() - $1::interval) IS NOT TRUE
     UNION ALL
-    SELECT job_id, retry_of FROM bridge_schedules AS s JOIN bridge_delegations ON job_id = s.retry_job
+    SELECT job_id, retry_of FROM bridge_schedules AS s
+      JOIN bridge_delegations ON job_id = ANY (s.retry_job || s.retry_with)
      WHERE s.state <> 'ended' OR s.stopped_at >= statement_timestamp() - $1::interval
 )
 DELETE FROM bridge_delegations

@@ -1,15 +1,11 @@
 """Merge the messages that a sender wrote while their request waited into its turn."""
 
-from typing import Final
-
 from corral.bridge.domain import may_share_turn
 from corral.bridge.incoming import pack_attachments, unpack_attachments
 from corral.bridge.ledger import audit
-from corral.bridge.limits import PROMPT_SAFE_BYTES
+from corral.bridge.limits import FILES_MAX, PROMPT_SAFE_BYTES
 from corral.bridge.worker import preflight
 from corral.bridge.worker.context import JobRun
-
-FILES_MAX: Final = 32  # what the gateway accepts in one message
 
 
 async def merge_waiting(run: JobRun) -> None:

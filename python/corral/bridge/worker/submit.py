@@ -23,6 +23,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health
 from corral.core.text import without_control
 from corral.core.wire import a2a
+from corral.core.wire.usage_limits import find_reset
 from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
 CANCEL_TIMEOUT_S: Final = 5.0  # of the search for a cancelled call's task
@@ -291,7 +292,18 @@ def _explain_failure(view: ports.TaskView) -> Change:
         cause = (
             without_control(view.text.strip().partition("\n")[0][:CAUSE_MAX_CHARS]) or view.notice
         )
-    return failure_details(cause, retryable=has_failed or not view.notice)
+    return failure_details(
+        cause, retryable=has_failed or not view.notice, is_early=_did_no_work(view, cause or "")
+    )
+
+
+def _did_no_work(view: ports.TaskView, cause: str) -> bool:
+    """Whether nothing ran, or the model failed before any tool call. A crash proves neither."""
+    if content.find_work_list(view):
+        return False
+    return (
+        view.notice == "agent_error" or cause.endswith(a2a.NOTHING_RAN) or bool(find_reset(cause))
+    )
 
 
 async def _recover_call(run: JobRun, code: str) -> None:

@@ -226,5 +226,6 @@ async def test_stop_with_more_words_cancels_and_then_runs(bridge, alice, bob, gr
     assert await bridge.sql.fetchval(cancels, group) == 0
     await bridge.settled(await alice.say(group, "@echo Stop, wrong folder!"))
     await alice.sees(group, ECHO, f"Canceled by {alice.user_id}.")
-    later = ["Stop! I need it", "stop the server", "Stop,Bob", "Stop, wrong folder!"]
+    later = ["Stop! I need it", "Stop, wrong folder!"]
+    await alice.sees(group, ECHO, "- `@echo stop the server`\n- `@echo Stop,Bob`")
     assert bridge.prompts()[1:] == later

@@ -105,7 +105,8 @@ async def test_a_failed_run_can_be_retried_once_and_a_finished_one_never(bridge,
     async def ask(text):
         await bridge.settled(await alice.say(direct, text))
         await alice.sync(0)
-        return shown(alice.messages(direct, ECHO)[-1])["body"]
+        bodies = [shown(event)["body"] for event in alice.messages(direct, ECHO)]
+        return [body for body in bodies if not body.startswith("This retry repeats")][-1]
 
     bridge.script["build"] = FAILURE
     notice = await ask("build")

@@ -1,0 +1,39 @@
+"""Show in a notice which messages it is about. They are read from the room, and never stored."""
+
+import asyncio
+import contextlib
+from typing import Any, Final
+
+from corral.bridge.incoming import Mention
+from corral.bridge.intake import mentions
+from corral.bridge.intake.lookups import Lookups
+from corral.bridge.intake.visibility import Reader
+from corral.bridge.ledger.conversations import Conversations
+from corral.core.errors import UnavailableError
+from corral.core.text import storable
+
+EXCERPT_MAX_CHARS: Final = 80
+READ_TIMEOUT_S: Final = 10.0  # the notices of all rooms wait meanwhile
+
+
+async def list_messages(store: Conversations, lookups: Lookups, notice: Any) -> str:
+    """Return a Markdown list with the start of each message, or a link if that is unreadable."""
+    deadline = asyncio.get_running_loop().time() + READ_TIMEOUT_S
+    lines = []
+    for job in await store.read_requests(notice["named_jobs"]):
+        asker = Mention("", job["room_id"], notice["sender"], job["ghost"], "", 0)
+        for event_id in job["events"]:
+            excerpt = ""
+            with contextlib.suppress(TimeoutError, UnavailableError):
+                async with asyncio.timeout_at(deadline):
+                    excerpt = await _read_excerpt(Reader(lookups, asker, 0, False), event_id)
+            link = f"[this message](https://matrix.to/#/{job['room_id']}/{event_id})"
+            lines.append(f"- `{excerpt}`" if excerpt else f"- {link}")
+    return "\n".join(lines)
+
+
+async def _read_excerpt(reader: Reader, event_id: str) -> str:
+    content = await reader.read(await reader.fetch(event_id))
+    body = mentions.reply_text(content, storable(str(content.get("body", ""))))
+    text = " ".join(body.replace("`", "'").split())
+    return text if len(text) <= EXCERPT_MAX_CHARS else f"{text[:EXCERPT_MAX_CHARS]}…"
