@@ -427,17 +427,18 @@ def _list_followers(head: OpenJob, later: Sequence[OpenJob]) -> list[OpenJob]:
 
 def _is_own_turn(job: OpenJob, cancel: Cancel) -> bool:
     """Whether a person stops their own work, rather than picking one message from the queue."""
-    has_started = job.state is not State.PENDING or job.leased
+    has_started = job.state is not State.PENDING
     is_own = job.sender == cancel.sender and job.origin in (Origin.MESSAGE, Origin.LATE)
     return is_own and (has_started or cancel.whole_turn)
 
 
 def _list_queued(head: OpenJob, jobs: Sequence[OpenJob]) -> list[OpenJob]:
-    """Return the sender's other jobs that wait in the conversation, here or in the gateway."""
+    """Return the sender's later jobs that wait in the conversation, here or in the gateway."""
     place = head.sender, head.ghost, head.context_key or head.room_id
+    start = 0 if head.origin == Origin.LATE else jobs.index(head)  # late output passes the queue
     return [
         job
-        for job in jobs
+        for job in jobs[start:]
         if job is not head and (job.sender, job.ghost, job.context_key or job.room_id) == place
         if job.state in (State.PENDING, State.A2A_PREPARED) or job.wait_cause
     ]
