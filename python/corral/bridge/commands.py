@@ -66,6 +66,11 @@ _TEXTS: Final[Mapping[str, str]] = {
         "{name} rejects the bridge's credentials, so your request has to wait. Please tell the "
         "operator. `!cancel` drops the request."
     ),
+    NoticeKind.THREAD_GAP: (
+        "{name} did not get the whole thread: messages that were not addressed to it were left "
+        "out. To show it one, reply to that message and mention `{handle}`. The operator can "
+        "include more with `history_messages`."
+    ),
     NoticeKind.AGENT_REMOVED: (
         "`{handle}` has been removed by the operator. Messages to it get no reply."
     ),

@@ -90,6 +90,7 @@ class Mention:
     is_command: bool = False  # it asks for no work of its own
     retry_with: tuple[str, ...] = ()  # the follow-ups that go with `retry_of`
     retry_events: tuple[str, ...] = ()  # the messages of all those jobs
+    has_thread_gap: bool = False  # its thread has messages that the agent does not get
 
     @property
     def prompt(self) -> str:
@@ -199,6 +200,7 @@ class NoticeKind(StrEnum):
     GUEST = "guest"  # somebody enters a direct chat, which ends its conversations
     NOTHING_TO_CANCEL = "nothing_to_cancel"
     EDIT_TOO_LATE = "edit_too_late"
+    THREAD_GAP = "thread_gap"
     COMMAND_EDITED = "command_edited"
     REACTION_UNENCRYPTED = "reaction_unencrypted"
     ASIDE = "aside"  # a message waits for its sender's approval

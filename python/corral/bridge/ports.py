@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 
 from corral.core.wire.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
 from corral.core.wire.chats import Chat
+from corral.core.wire.status_facts import Failure, Todo
 from corral.core.wire.waits import Wait
 
 # ---- A2A --------------------------------------------------------------------------------------
@@ -53,6 +54,8 @@ class TaskView:
     asks_approval: bool = field(default=False, compare=False)  # for a tool, if that is known
     wait: Wait | None = None  # why its turn has not started, if the agent says so
     actions: str = ""  # what a cancelled turn had done, likewise
+    failure: Failure | None = None  # what `notice` says; older gateways give only its text
+    todo: Todo | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -348,6 +351,7 @@ class Place:
     header: str = ""  # names the origin of a job that has no event to reply to
     note: str = ""  # follows the text of a notice or question
     answer_code: str = ""  # shown with a question where people cannot reply to it
+    is_brief: bool = False  # an earlier question has said how to answer
 
 
 class Contents(Protocol):

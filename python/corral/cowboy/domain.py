@@ -177,6 +177,7 @@ EXPIRES_FIELD = "corral_expires_at_ms"
 COST_FIELD = "corral_cost_micros"
 HEARD_FIELD = "corral_heard"  # only in the ledger: in the outbox, it is part of `content`
 WORK_FIELD = "corral_work"  # likewise: it follows the first paragraph of a notice
+RESET_FIELD = "corral_resets_at_ms"  # stored with a notice, and sent among its facts
 CHAT_KEY = b"corral_chat"
 REPORT_KEY = REPORT_FIELD.encode()
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it

@@ -118,6 +118,7 @@ class Task:
     cost_pending: bool = False  # it has ended, but its last turn has not
     phase: str = ""  # while working: a `Wait`, or `STARTED`
     stopped: Stopped | None = None  # after a cancellation or a timeout
+    facts: str = ""  # of its status, encoded; see `core.wire.status_facts`
 
     @property
     def waits_for(self) -> Wait | None:
@@ -187,6 +188,7 @@ class Answer:
     user: str = ""  # whom late output is for
     phase: str = ""  # set if the entry only reports a wait or the start
     stopped: Stopped | None = None  # of a cancelled turn
+    facts: str = ""  # encoded
 
 
 @dataclass(frozen=True, slots=True)

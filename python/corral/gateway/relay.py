@@ -26,7 +26,7 @@ from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, UnavailableError
 from corral.core.redis.connection import ClusterError, ReplicaAck
-from corral.core.wire import a2a, waits
+from corral.core.wire import a2a, status_facts, waits
 from corral.gateway import attachments, crashpoints, domain
 from corral.gateway.domain import Answer, Delivery, State
 from corral.gateway.redis_connection import Stream, connect, reraise_cancellation, run_command
@@ -321,6 +321,7 @@ def parse_outbox_entry(
         state=state,
         text=text(b"content"),
         cost_micros=number(b"corral_cost_micros") or 0,
+        facts=status_facts.decode(text(status_facts.FACTS_FIELD.encode())).encode(),
     )
     if text(b"slot") == "late" or fields.get(b"in_reply_to") == b"":
         answer = replace(answer, late=True, user=text(b"sender"))

@@ -457,10 +457,10 @@ def _store_answer(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
     progress = answer.state is State.WORKING
     phase = STARTED if progress else ""
     _transition(conn, row, answer.state, answer.text, now_ms, answer.notice, phase=phase)
-    if answer.partial or answer.approval:
+    if answer.partial or answer.approval or answer.facts:
         values = {
             "task": row["id"], "partial": answer.partial, "approval": answer.approval,
-            "expires_at_ms": answer.expires_at_ms,
+            "expires_at_ms": answer.expires_at_ms, "facts": answer.facts,
         }  # fmt: skip
         conn.execute(_SQL["describe_state"], values)
     if not progress and (answer.text or answer.attachments):
@@ -615,6 +615,7 @@ def _task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         cost_micros=row["cost_micros"],
         cost_pending=bool(row["cost_pending"]),
         phase=row["phase"],
+        facts=row["facts"],
         stopped=Stopped(row["stop"] == STARTED, row["actions"]) if is_stopped else None,
     )
 

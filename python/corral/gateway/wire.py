@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from corral.core.text import has_control, is_storable
-from corral.core.wire import a2a, chats, waits
+from corral.core.wire import a2a, chats, status_facts, waits
 from corral.core.wire.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
 from corral.core.wire.decisions import APPROVAL_KEY as APPROVAL_KEY  # noqa: PLC0414  re-exported
 from corral.core.wire.schedule_requests import CONTEXT_KEY
@@ -360,6 +360,8 @@ def _build_metadata(task: Task) -> dict[str, Any]:
         metadata[waits.WAITING_URI] = {"for": wait.value}
     if task.stopped:
         metadata[waits.STOPPED_KEY] = asdict(task.stopped)
+    if task.facts:
+        metadata[status_facts.FACTS_KEY] = status_facts.decode(task.facts).to_json()
     return metadata
 
 
@@ -434,7 +436,7 @@ def build_status_event(task: Task, call: Call) -> dict[str, Any]:
         "taskId": task.task_id, "contextId": task.context_id,
         "status": _build_status(task, old=call.old),
     }  # fmt: skip
-    if task.waits_for:
+    if task.waits_for or task.facts:
         update["metadata"] = _build_metadata(task)
     if call.old:
         return update | {"kind": "status-update", "final": task.state in domain.RESTING}

@@ -10,7 +10,10 @@ from typing import Final
 from corral.bridge.a2a.chunks import Joining, join_texts
 from corral.bridge.ports import Artifact, TaskView
 from corral.core.text import storable
-from corral.core.wire.a2a import WORK_ENDING
+from corral.core.wire.a2a import NOTHING_RAN, WORK_ENDING
+from corral.core.wire.status_facts import Failure
+from corral.core.wire.usage_limits import find_reset_ms
+from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
 INLINE_TEXT_MAX_BYTES: Final = 64 * 1024  # of all artifacts together; the rest becomes files
 INLINE_DATA_MAX_BYTES: Final = 8 * 1024
@@ -79,6 +82,18 @@ def status_text(view: TaskView) -> str:
 def partial_output(view: TaskView) -> str:
     """The text of the task's artifacts so far."""
     return compose_reply("", [part for part in view.artifacts if not _in_status(part)])[0]
+
+
+def read_failure(view: TaskView) -> Failure:
+    """Return the facts of a notice. Up to release 0.5, they are only in its words."""
+    if view.failure is not None:
+        return view.failure
+    cause = view.text.partition("\n")[0]  # the agent's own text may follow
+    return Failure(
+        actions=view.actions or find_work_list(view),
+        nothing_ran=view.notice == NOT_STARTED_OUTCOME or cause.endswith(NOTHING_RAN),
+        resets_at_ms=find_reset_ms(cause),
+    )
 
 
 def find_work_list(view: TaskView) -> str:

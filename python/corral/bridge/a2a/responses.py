@@ -16,7 +16,7 @@ from corral.bridge.a2a import chunks, content
 from corral.bridge.a2a.chunks import Joining, Piece
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
 from corral.core.text import has_control, storable, without_control
-from corral.core.wire import a2a, decisions, waits
+from corral.core.wire import a2a, decisions, status_facts, waits
 
 ID_MAX_CHARS: Final = 512
 NAME_MAX_CHARS: Final = 255
@@ -136,6 +136,7 @@ def parse_task(
             artifacts.append(Artifact(piece.ident or "artifact", piece.name, storable(piece.text)))
         artifacts += piece.others
     stopped = waits.read_stopped(task.get("metadata"))
+    facts = status_facts.read_metadata(task.get("metadata"))
     snapshot = TaskView(
         task_id=_validate_id(task.get("id")),
         context_id=_read_context_id(task, context_id),
@@ -150,6 +151,8 @@ def parse_task(
         asks_approval=_asks_approval(raw),
         wait=waits.read_wait(task.get("metadata")) if state is TaskState.SUBMITTED else None,
         actions=stopped.actions if stopped else "",
+        failure=facts.failure,
+        todo=facts.todo,
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
     if history and message.ident and history[-1] == message:

@@ -19,9 +19,16 @@ _TYPES: Final = (
 
 
 async def format_history(
-    reader: Reader, messages_max: int, max_bytes: int, is_listed: Callable[[str], bool]
+    reader: Reader,
+    messages_max: int,
+    max_bytes: int,
+    is_listed: Callable[[str], bool],
+    shown: set[str] | None = None,
 ) -> str:
-    """Return the newest messages that fit. In a thread, only that thread's count."""
+    """Return the newest messages that fit, and add their ids to `shown`.
+
+    In a thread, only that thread's count.
+    """
     events, complete = await _read_timeline(reader, messages_max * EVENTS_PER_MESSAGE)
     edits = visibility.newest_first(event for event in events if is_edit(event))
     if max_bytes < len(f"{HEADING}\n{INCOMPLETE}"):
@@ -38,6 +45,8 @@ async def format_history(
             break
         if text:
             lines.append(line)
+        if shown is not None:
+            shown.add(event["event_id"])
     if not complete:
         lines.append(INCOMPLETE)
     return "\n".join([HEADING, *reversed(lines)]) if lines else ""

@@ -11,16 +11,19 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from mautrix.api import Path
+
 from corral.bridge.ledger.conversations import Conversations
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import CHAT_WITH, DECLARED_CHAT, Room, RoomDirectory
-from corral.bridge.matrix.fields import as_dict, as_id
+from corral.bridge.matrix.fields import as_dict, as_id, as_list, is_event_of
 from corral.bridge.ports import AuthFailed, Forbidden, Limited, Problem, TooLarge, Unreachable
 from corral.core import logs
 from corral.core.errors import UnavailableError
 
 TIMEOUT_S: Final = 10.0
 ATTEMPTS_MAX: Final = 3
+THREAD_EVENTS_MAX: Final = 50
 
 _log = logs.get(__name__)
 T = TypeVar("T")
@@ -91,6 +94,25 @@ class Lookups:
     ) -> dict[str, Any]:
         request = partial(self._client.context, ghost, room_id, event_id, types, limit)
         return await self._fetch_optional(room_id, "context", request) or {}
+
+    async def thread(
+        self, ghost: str, room_id: str, root: str, event_id: str
+    ) -> list[dict[str, Any]]:
+        """Return a thread's latest events. Without `/relations`, search those before `event_id`."""
+        path = Path.v1.rooms[room_id].relations[root]["m.thread"]
+        query = {"dir": "b", "limit": str(THREAD_EVENTS_MAX)}
+        request = partial(self._client.get, ghost, path, query)
+        page = await self._fetch_optional(room_id, "thread", request)
+        if page is None:
+            types = "m.room.message", "m.room.encrypted"
+            page = await self.context(ghost, room_id, event_id, types, THREAD_EVENTS_MAX)
+        wanted = {"rel_type": "m.thread", "event_id": root}
+        return [
+            event
+            for event in as_list(page.get("chunk", page.get("events_before")))
+            if is_event_of(event, room_id)
+            and wanted.items() <= as_dict(event, "content", "m.relates_to").items()
+        ]
 
     async def members(self, ghost: str, room_id: str) -> list[dict[str, Any]]:
         request = partial(self._client.member_events, ghost, room_id)

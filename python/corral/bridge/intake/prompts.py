@@ -6,7 +6,7 @@ from typing import Any
 from corral.bridge import commands
 from corral.bridge.context_keys import ContextKey
 from corral.bridge.incoming import UNTRUSTED, Mention
-from corral.bridge.intake import answers, history, mentions, quotes, visibility
+from corral.bridge.intake import answers, history, mentions, quotes, thread_gaps, visibility
 from corral.bridge.intake.facts import Batch, Facts, find_direct_partner
 from corral.bridge.intake.intents import Answer, Command, Request
 from corral.bridge.intake.mentions import Ghosts
@@ -24,6 +24,7 @@ class PromptBuilder:
     def __init__(self, reader: Reader, ghosts: Ghosts, rules: RoomRules) -> None:
         self._reader, self._request = reader, reader.request
         self._ghosts, self._rules = ghosts, rules
+        self._shown: set[str] = set()  # the events in the history
 
     @property
     def request(self) -> Mention:
@@ -70,14 +71,23 @@ class PromptBuilder:
     async def add_history(self, policy: Policy) -> None:
         request = self._request
         if messages_max := self._rules.history_messages.get(request.ghost):
+            reserved_bytes = len(f"\n\n{thread_gaps.NOTE}") if request.thread_root else 0
             request.history = await history.format_history(
                 self._reader,
                 messages_max,
-                self._free_bytes(),
+                self._free_bytes() - reserved_bytes,
                 lambda user: (
                     user in self._ghosts.by_user or not policy.unwelcome(user, request.room_id)
                 ),
+                self._shown,
             )
+
+    async def add_gap_note(self, batch: Batch) -> None:
+        """Tell the agent if it gets only a part of the request's thread."""
+        request = self._request
+        request.has_thread_gap = await thread_gaps.has_gap(batch, self._reader, self._shown)
+        if request.has_thread_gap and len(thread_gaps.NOTE) <= self._free_bytes():
+            request.history = f"{request.history}\n\n{thread_gaps.NOTE}".lstrip()
 
     async def choose_context(self, links: Sequence[Link]) -> str:
         """A thread or reply continues the context of its anchor, if the asker may read that."""
@@ -159,8 +169,11 @@ async def add_conversation(
         return
     if request.text.startswith("/") and len(request.text.split()) == 1:
         return  # with further words, an agent's command would be an ordinary prompt
-    if batch.rules.history_messages.get(request.ghost) and not await _will_merge(batch, request):
+    has_history = batch.rules.history_messages.get(request.ghost)
+    if (has_history or request.thread_root) and not await _will_merge(batch, request):
         await prompt.add_history(batch.policy)
+        if isinstance(intent, Request):
+            await prompt.add_gap_note(batch)
 
 
 def _is_bare(intent: Command | Answer | Request) -> bool:

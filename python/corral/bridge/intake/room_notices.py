@@ -137,7 +137,7 @@ class RoomNotices:
         content = await run_renderer(
             text, lambda: messages.room_notice(text, place, our_id=row["notice_id"])
         )
-        if row["kind"] in (NoticeKind.DELAYED, *SIDE_NOTES):
+        if row["kind"] in (NoticeKind.DELAYED, NoticeKind.THREAD_GAP, *SIDE_NOTES):
             content = {**content, messages.PARTIAL: True}
         if row["notify"]:
             is_alert = row["kind"] == NoticeKind.ALERT

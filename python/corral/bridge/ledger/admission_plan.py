@@ -215,6 +215,8 @@ class _Planner:
         flagged = mention.mergeable or mention.plain or mention.retry_of
         if mention.attachments or mention.context_key or flagged or _stands_alone(mention):
             self._plan.detailed.append(self._plan.jobs[-1])
+        if reason is None and mention.has_thread_gap:
+            self._plan.notices.append(_make_gap_notice(mention))
         if reason is None and mention.may_answer:
             self._plan_aside(job_id, mention)
 
@@ -396,6 +398,14 @@ class _Planner:
         job.closing = True
         self._plan.controls.append(control)
         return True
+
+
+def _make_gap_notice(request: Mention) -> RoomNotice:
+    """Return the notice that each asker gets once in a thread."""
+    kind = NoticeKind.THREAD_GAP
+    notice_id = ids.room_notice(kind, f"{request.thread_root} {request.sender}", request.ghost)
+    place = request.room_id, request.ghost, request.sender
+    return RoomNotice(notice_id, kind, *place, thread_root=request.thread_root)
 
 
 def _is_aside(message: Mention, job: OpenJob) -> bool:

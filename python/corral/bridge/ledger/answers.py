@@ -27,6 +27,7 @@ _HINT_KINDS: Final = (
     NoticeKind.BEHIND_QUESTION,
     NoticeKind.DELAYED,
     NoticeKind.REACTION_UNENCRYPTED,
+    NoticeKind.THREAD_GAP,
     NoticeKind.WAITING,
 )
 

@@ -125,6 +125,12 @@ class Conversations:
     async def knows_room(self, room_id: str) -> bool:
         return bool(await self._ledger.fetchval(SQL["knows_room"], room_id))
 
+    async def has_unaddressed(self, event_ids: list[str], ghost: str) -> bool:
+        """Whether any of the events was no request, answer or command for the agent."""
+        keys = [ids.mention_key(event_id, ghost) for event_id in event_ids]
+        notices = [ids.room_notice("command", event_id, ghost) for event_id in event_ids]
+        return bool(await self._ledger.fetchval(SQL["has_unaddressed"], keys, notices))
+
     async def undelivered(self, event_ids: list[str], within: timedelta) -> set[str]:
         rows = await self._ledger.fetch(SQL["undelivered"], event_ids, within)
         return {row["event_id"] for row in rows}

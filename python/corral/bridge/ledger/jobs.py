@@ -95,6 +95,7 @@ class Job:
     wait_limit_s: float | None = None  # None: a number of attempts limits the wait
     cancel_due_at: datetime | None = None  # set while its abandoned task is still to be cancelled
     cancel_sent: bool = False  # that cancellation was possibly sent
+    nothing_ran: bool | None = None  # of a failed run; None: an older release stored its notice
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

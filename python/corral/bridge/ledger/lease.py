@@ -41,6 +41,11 @@ def failure_details(cause: str | None, *, retryable: bool, is_early: bool = Fals
     return "explain_failure", cause, retryable, is_early
 
 
+def start_report(*, nothing_ran: bool) -> Change:
+    """The transition that records whether a failed run started, for a commit with its result."""
+    return "report_start", nothing_ran
+
+
 def owed_cancellation() -> Change:
     """The transition that keeps a task's cancellation, for a commit together with the result."""
     return "cancellation", True, False, None

@@ -332,12 +332,12 @@ def _m_notice(body: str, our_id: str) -> dict[str, Any]:
 
 
 def _format_question(text: str, place: Place) -> str:
-    how = HOW_TO_ANSWER
+    how = "" if place.is_brief else HOW_TO_ANSWER
     if code := place.answer_code:
         how = f'(To answer, begin your message with {code}, as in "{code} yes".)'
     ending = "\n\n".join(filter(None, (place.note, how)))
     shown = _only_part(f"{place.header}\n\n{text}", room_for=ending)
-    return f"{shown}\n\n{ending}"
+    return f"{shown}\n\n{ending}".rstrip()
 
 
 def _reply_to(place: Place) -> dict[str, Any]:

@@ -37,6 +37,13 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
      WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
 ) AS links ORDER BY rank, used_at;
 
+-- name: has_unaddressed
+-- For each event, $1 has its deduplication key and $2 the id of the notice that a command gets.
+SELECT EXISTS (
+    SELECT FROM unnest($1::bytea[], $2::text[]) AS e (key, notice_id)
+     WHERE NOT EXISTS (SELECT FROM bridge_seen AS s WHERE s.mention = e.key)
+       AND NOT EXISTS (SELECT FROM bridge_room_notices AS n WHERE n.notice_id = e.notice_id));
+
 -- name: recipients
 -- The agents that got the message $1 of sender $2 in room $3, as a request or as an answer, and
 -- whether it still waits.

@@ -263,7 +263,9 @@ async def _address_question(run: JobRun) -> ports.Place:
         later = ids.answer_code(job.job_id, job.input_generation)
         note = f'{note} If you answer later, add the code {later}, as in "{later} yes".'.lstrip()
     header = send_event.reply_place(run).header
-    where = _locate_question(run)
+    # An approval has its own line of instructions.
+    is_brief = job.asks_approval and job.input_generation > 1 and not room.bridged
+    where = replace(_locate_question(run), is_brief=is_brief)
     return replace(where, notify=job.sender, header=header, note=note, answer_code=code)
 
 

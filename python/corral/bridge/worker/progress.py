@@ -21,7 +21,7 @@ from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Problem, Sent, TaskView
 from corral.bridge.worker import controls, endings, send_event
 from corral.bridge.worker.context import JobRun
-from corral.bridge.worker.steps import SILENT, Silence, format_step
+from corral.bridge.worker.steps import SILENT, Silence, format_step, format_todo
 from corral.core.crashpoints import crashpoint
 
 PARTIAL_KEY: Final = "corral.partial"  # marks an edit that is not the final reply
@@ -49,7 +49,7 @@ class Progress:
         run, step, silence = self._run, "", ""
         if run.policy.limits.progress_posts_max:
             silence = await self._silence.describe(view, age_s)
-            step = f"{format_step(view.text)} {silence}".strip()
+            step = " ".join(filter(None, (format_todo(view.todo), format_step(view.text), silence)))
         if step != (run.job.step or ""):
             await run.lease.record_step(step or None)
         if not run.homeserver.has_spare_rate(run.job.ghost):

@@ -167,7 +167,8 @@ def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
         return NOTICES[reason].removesuffix(HOW_TO_RETRY) + note
     offer = RETRY_OFFER if job.retryable and job.has_event else ""
     first_line = (job.result or "").partition("\n")[0]  # of a notice, it is the server's own
-    if offer and reason is Reason.RUN_FAILED and first_line.endswith(NOTHING_RAN):
+    nothing_ran = first_line.endswith(NOTHING_RAN) if job.nothing_ran is None else job.nothing_ran
+    if offer and reason is Reason.RUN_FAILED and nothing_ran:
         offer = HOW_TO_RETRY
     if reason not in REASONS_WITH_TEXT or not (job.result or offer or reason is Reason.ANSWERED):
         return None

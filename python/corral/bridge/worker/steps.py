@@ -9,6 +9,7 @@ from corral.bridge.ports import TaskView
 from corral.bridge.worker.context import JobRun
 from corral.core.text import storable, without_control
 from corral.core.times.recurrence import find_zone
+from corral.core.wire.status_facts import Todo
 
 STEP_MAX_CHARS: Final = 200
 SILENT_AFTER_S: Final = 50.0  # under a minute, so that the first progress message can say it
@@ -17,12 +18,26 @@ SILENT: Final = "The agent has reported nothing since"
 
 def format_step(status: str) -> str:
     """Return a status as one line of Markdown, in which the agent's words stay literal."""
-    words = status.strip("`").split(maxsplit=STEP_MAX_CHARS)
+    line = _format_line(status)
+    return f"Latest step: `{line}`." if line else ""
+
+
+def format_todo(todo: Todo | None) -> str:
+    """Return the count and the current item of a to-do list, in the same way."""
+    if todo is None:
+        return ""
+    count = f"To-do: {todo.done} of {todo.total} done"
+    item = _format_line(todo.item)
+    return f"{count}, now `{item}`." if item else f"{count}."
+
+
+def _format_line(text: str) -> str:
+    words = text.strip("`").split(maxsplit=STEP_MAX_CHARS)
     start = " ".join(words)[: STEP_MAX_CHARS + 1]
     line = without_control(storable(start).replace("`", "'"))
     if len(line) > STEP_MAX_CHARS:
         line = f"{line[:STEP_MAX_CHARS]}…"
-    return f"Latest step: `{line}`." if line else ""
+    return line
 
 
 class Silence:

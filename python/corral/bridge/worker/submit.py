@@ -12,7 +12,7 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
-from corral.bridge.ledger.lease import failure_details, owed_cancellation
+from corral.bridge.ledger.lease import failure_details, owed_cancellation, start_report
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.wait_causes import Cause
 from corral.bridge.worker import blocking, budget_check, cancellations, merge, preflight, waits
@@ -23,7 +23,6 @@ from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health
 from corral.core.text import without_control
 from corral.core.wire import a2a
-from corral.core.wire.usage_limits import find_reset
 from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
 CANCEL_TIMEOUT_S: Final = 5.0  # of the search for a cancelled call's task
@@ -264,10 +263,12 @@ async def finish_if_done(
     requests, artifacts = split_requests(view.artifacts if shown else ())
     text, files = content.compose_reply(view.text, artifacts) if shown else ("", ())
     if reason is Reason.TASK_FAILED and view.notice in a2a.INTERRUPTED_OUTCOMES:
-        reason, text = Reason.TASK_INTERRUPTED, content.find_work_list(view)
+        reason, text = Reason.TASK_INTERRUPTED, content.read_failure(view).actions
     elif reason is Reason.TASK_FAILED and view.notice:
         reason = Reason.RUN_FAILED
-        text = await explain_reset(run, text)
+        failure = content.read_failure(view)
+        text = await explain_reset(run, text, failure.resets_at_ms)
+        together = [*together, start_report(nothing_ran=failure.nothing_ran)]
     if reason in {Reason.TASK_FAILED, Reason.RUN_FAILED}:
         together = [*together, _explain_failure(view)]
     if text and reason is Reason.TASK_REJECTED:
@@ -293,17 +294,16 @@ def _explain_failure(view: ports.TaskView) -> Change:
             without_control(view.text.strip().partition("\n")[0][:CAUSE_MAX_CHARS]) or view.notice
         )
     return failure_details(
-        cause, retryable=has_failed or not view.notice, is_early=_did_no_work(view, cause or "")
+        cause, retryable=has_failed or not view.notice, is_early=_did_no_work(view)
     )
 
 
-def _did_no_work(view: ports.TaskView, cause: str) -> bool:
+def _did_no_work(view: ports.TaskView) -> bool:
     """Whether nothing ran, or the model failed before any tool call. A crash proves neither."""
-    if content.find_work_list(view):
+    failure = content.read_failure(view)
+    if failure.actions or not view.notice:
         return False
-    return (
-        view.notice == "agent_error" or cause.endswith(a2a.NOTHING_RAN) or bool(find_reset(cause))
-    )
+    return view.notice == "agent_error" or failure.nothing_ran or bool(failure.resets_at_ms)
 
 
 async def _recover_call(run: JobRun, code: str) -> None:

@@ -2,19 +2,19 @@
 
 import asyncio
 import contextlib
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from corral.bridge.worker.context import JobRun
 from corral.core.times.recurrence import ONCE, Recurrence, RecurrenceError, find_zone, parse_whole
-from corral.core.wire.usage_limits import find_reset, format_reset
+from corral.core.wire.usage_limits import format_reset
 
 
-async def explain_reset(run: JobRun, notice: str) -> str:
+async def explain_reset(run: JobRun, notice: str, resets_at_ms: int) -> str:
     """Only a notice's first line is the server's own. The agent's text so far may follow it."""
     cause, newline, rest = notice.partition("\n")
-    reset = find_reset(cause)
-    if reset is None:
+    if not resets_at_ms:
         return notice
+    reset = datetime.fromtimestamp(resets_at_ms / 1000, UTC)
     limits = await run.read_schedule_limits()
     local = await asyncio.to_thread(Recurrence(ONCE, limits.time_zone).format_instant, reset)
     cause = cause.replace(format_reset(reset), local)

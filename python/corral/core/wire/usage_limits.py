@@ -1,4 +1,4 @@
-"""How a failure's notice names the end of a usage limit. The runner writes it for the bridge."""
+"""How a failure's notice names the end of a usage limit. `status_facts` has it as data."""
 
 import re
 from datetime import UTC, datetime
@@ -16,6 +16,12 @@ def format_reset(instant: datetime) -> str:
 
 def describe_limit(name: str, reset: datetime) -> str:
     return f"its {name} limit is reached, and resets on {format_reset(reset)}"
+
+
+def find_reset_ms(cause: str) -> int:
+    """Return the reset that a cause names, or 0."""
+    reset = find_reset(cause)
+    return round(reset.timestamp() * 1000) if reset else 0
 
 
 def find_reset(cause: str) -> datetime | None:

@@ -169,8 +169,8 @@ class Engine:
             case Progress(turn, attempt, phase=wake_phase) if wake_phase:
                 if self.verified or wake_phase == STARTED:  # the runner repeats a wait
                     self.post(lambda: self.machine.on_wake_phase(turn, attempt, wake_phase))
-            case Progress(turn, attempt, text, activity) if self.verified:
-                self.post(lambda: self.machine.on_progress(turn, attempt, text, activity))
+            case Progress(turn, attempt, text, activity, facts=facts) if self.verified:
+                self.post(lambda: self.machine.on_progress(turn, attempt, text, activity, facts))
             case Late() if self.verified:  # the runner repeats it
                 crashpoint(crashpoints.LATE_RECEIVED)
                 self.post(lambda: late_turns.accept_from_runner(self.machine, self.ledger, event))

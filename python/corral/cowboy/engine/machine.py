@@ -24,6 +24,7 @@ from corral.cowboy.domain import (
     EXPIRES_FIELD,
     HEARD_FIELD,
     REPLY_OUTCOMES,
+    RESET_FIELD,
     TERMINAL,
     WORK_FIELD,
     Ack,
@@ -278,6 +279,8 @@ class TurnMachine:
             fields[HEARD_FIELD] = result.heard
         if result.work:
             fields[WORK_FIELD] = result.work
+        if result.resets_at_ms:
+            fields[RESET_FIELD] = b"%d" % result.resets_at_ms
         if fields:
             self._add_reply_fields(turn, fields)
         tails = {"stdout": result.stdout_tail, "stderr": result.stderr_tail}
@@ -287,11 +290,13 @@ class TurnMachine:
         turn.reply_fields = fields
         self.batch.extras += ((turn.row, name, value) for name, value in fields.items())
 
-    def on_progress(self, turn_id: str, attempt: int, text: bytes, activity: bytes) -> None:
+    def on_progress(
+        self, turn_id: str, attempt: int, text: bytes, activity: bytes, facts: bytes = b""
+    ) -> None:
         """Pass a running turn's progress on to the outbox, if the source has opted in."""
         turn = self.find_dispatched(turn_id, attempt)
         if turn is not None and self.config.progress:
-            self.batch.progress[turn] = (text, activity)
+            self.batch.progress[turn] = (text, activity, b"", facts)
 
     def on_withdrawn(self, turn: Turn | None, approval: bytes) -> None:
         """Report that the agent no longer asks the question that was a finished turn's reply."""

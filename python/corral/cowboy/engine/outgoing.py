@@ -10,6 +10,8 @@ from corral.core import logs
 from corral.core.wire import waits
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.decisions import CLOSED
+from corral.core.wire.status_facts import FACTS_FIELD, Failure, StatusFacts
+from corral.core.wire.usage_limits import find_reset_ms
 from corral.cowboy import attachments, late
 from corral.cowboy.domain import (
     COST_FIELD,
@@ -18,6 +20,7 @@ from corral.cowboy.domain import (
     NOT_RUN_OUTCOMES,
     NOTICES,
     RAN_EARLIER,
+    RESET_FIELD,
     WORK_FIELD,
     Ack,
     Outcome,
@@ -121,7 +124,20 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
                 strings += pair
     if turn.wants_reports and turn.outcome is Outcome.CANCELLED:
         strings += (waits.STARTS_FIELD, str(turn.starts))
+    elif turn.wants_reports and turn.slot is not Slot.REPLY:
+        strings += (FACTS_FIELD, StatusFacts(_describe_failure(turn)).encode())
     return strings
+
+
+def _describe_failure(turn: Turn) -> Failure:
+    """Return a notice's facts. An exec program or an older runner names a reset only in words."""
+    fields = turn.reply_fields or {}
+    ran_earlier = has_earlier_run(turn.starts, turn.started_at_ms)
+    return Failure(
+        actions=fields.get(WORK_FIELD, b"").decode(errors="replace"),
+        nothing_ran=turn.outcome is Outcome.START_FAILED and not ran_earlier,
+        resets_at_ms=int(fields.get(RESET_FIELD, 0)) or find_reset_ms(turn.detail or ""),
+    )
 
 
 def _format_work(turn: Turn) -> str:
@@ -131,7 +147,7 @@ def _format_work(turn: Turn) -> str:
 
 
 def progress_fields(
-    turn: Turn, text: bytes, activity: bytes, withdrawn: bytes = b""
+    turn: Turn, text: bytes, activity: bytes, withdrawn: bytes = b"", facts: bytes = b""
 ) -> list[bytes | str]:
     """Fields and values of a progress entry."""
     return [
@@ -142,6 +158,7 @@ def progress_fields(
         "outcome", "progress",
         "slot", "progress",
         *(("corral_withdrawn", withdrawn) if withdrawn else ()),
+        *((FACTS_FIELD, facts) if facts and turn.wants_reports else ()),
         *routing_fields(turn),
     ]  # fmt: skip
 
@@ -260,7 +277,7 @@ class Outgoing:
         """Progress is never recorded or retried, so its script deletes its deduplication key."""
         work = self._start_packet().work
         for turn, report in progress.items():
-            if turn.state is State.DISPATCHED or report[2:]:  # a withdrawal follows the reply
+            if turn.state is State.DISPATCHED or any(report[2:3]):  # a withdrawal follows the reply
                 marker = f"{turn.id}:progress"
                 work.effects.append(Effect(marker, False, b"", progress_fields(turn, *report)))
                 work.markers.append(marker)

@@ -92,6 +92,7 @@ class RunResult:
     cost_micros: int = 0  # in millionths of the currency that the agent reports
     heard: bytes = field(default=b"", repr=False)  # begins the reply or notice to audio
     work: bytes = field(default=b"", repr=False)  # lists the tool calls of an unfinished prompt
+    resets_at_ms: int = 0  # the end of the usage limit that it failed at
 
     @property
     def blank(self) -> bool:
@@ -246,6 +247,7 @@ class Progress:
     activity: bytes
     withdrawn: bytes = b""
     phase: str = ""
+    facts: bytes = b""  # see `core.wire.status_facts`
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,7 +341,8 @@ def decode_event(line: bytes) -> Event:
             report = frame.octets("text"), frame.octets("activity")
             withdrawn = frame.octets_or_none("withdrawn") or b""
             phase = frame.text("phase") if frame.raw("phase") is not None else ""
-            return Progress(*_decode_run(frame), *report, withdrawn, phase)
+            facts = frame.octets_or_none("facts") or b""
+            return Progress(*_decode_run(frame), *report, withdrawn, phase, facts)
         case "late":
             return _decode_late(frame)
         case "clones":
@@ -380,6 +383,8 @@ _OMITTED_IF_EMPTY = frozenset(
         "result",
         "withdrawn",
         "phase",
+        "facts",
+        "resets_at_ms",
         "thread",
         "chat",
     }
@@ -454,6 +459,7 @@ def _decode_result(frame: Fields) -> RunResult:
         cost_micros=frame.number("cost_micros") if frame.raw("cost_micros") is not None else 0,
         heard=frame.octets_or_none("heard") or b"",
         work=frame.octets_or_none("work") or b"",
+        resets_at_ms=frame.number("resets_at_ms") if frame.raw("resets_at_ms") is not None else 0,
     )
 
 

@@ -52,7 +52,8 @@ INSERT INTO deliveries (task, kind, message) VALUES (:task, :kind, :message);
 -- name: move
 UPDATE tasks SET state = :to, generation = generation + 1, text = :text, changed_at_ms = :now_ms,
                  notice = :notice, partial = '', approval = '', expires_at_ms = NULL, phase = :phase,
-                 since_ms = iif(:phase = 'started' AND phase <> 'started', :now_ms, since_ms), stop = ''
+                 since_ms = iif(:phase = 'started' AND phase <> 'started', :now_ms, since_ms), stop = '',
+                 facts = ''
 WHERE id = :task AND state = :from AND generation = :generation;
 
 -- Another reason to wait does not renew the timeout.
@@ -66,7 +67,7 @@ UPDATE tasks SET stop = 'requested', changed_at_ms = :now_ms WHERE id = :task;
 UPDATE tasks SET stop = :stop, actions = iif(cleared, '', :actions) WHERE id = :task;
 
 -- name: describe_state
-UPDATE tasks SET partial = :partial, approval = :approval, expires_at_ms = :expires_at_ms
+UPDATE tasks SET partial = :partial, approval = :approval, expires_at_ms = :expires_at_ms, facts = :facts
 WHERE id = :task;
 
 -- name: add_cost

@@ -25,7 +25,7 @@ WHERE task_id = :task_id AND read_at_ms IS NULL
 SELECT id FROM tasks WHERE read_at_ms <= :before_ms AND cleared = 0 LIMIT :count;
 
 -- name: clear_task
-UPDATE tasks SET text = '', actions = '', cleared = 1 WHERE id = :task;
+UPDATE tasks SET text = '', actions = '', facts = '', cleared = 1 WHERE id = :task;
 
 -- name: delete_attachments
 DELETE FROM attachments WHERE message IN (SELECT id FROM messages WHERE task = :task);

@@ -5,6 +5,7 @@ import re
 import nio
 import pytest
 
+from corral.bridge.intake.thread_gaps import NOTE
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER, QUESTION
 from tests.contract.bridge.conversation.deployment import APPROVAL, ECHO, SCRIBE
 from tests.contract.bridge.conversation.test_schedules import make_due
@@ -63,12 +64,12 @@ async def test_a_yes_needs_a_mention_once_somebody_else_has_written(bridge, alic
     await bob.say(group, "lunch?", thread=root)
     await sees_reply(alice, group, await alice.say(group, "yes", thread=root), HINT)
     await bridge.settled(await alice.say(group, "@echo yep", thread=root))
-    bridge.script["again"] = APPROVAL, "Run ls?"
+    bridge.script[f"again\n\n{NOTE}"] = APPROVAL, "Run ls?"
     await alice.say(group, "@echo again", thread=root)
     await alice.sees(group, ECHO, "Run ls?")
     await bob.say(group, "outside the thread")
     await bridge.settled(await alice.say(group, "approve", thread=root))
-    assert bridge.prompts() == ["clean up", "yep", "again", "approve"]
+    assert bridge.prompts() == ["clean up", "yep", f"again\n\n{NOTE}", "approve"]
 
 
 async def test_a_double_yes_approves_one_question(bridge, alice, direct):

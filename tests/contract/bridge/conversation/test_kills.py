@@ -5,6 +5,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from corral.bridge import crashpoints
+from corral.bridge.intake.thread_gaps import NOTE
 from corral.bridge.ledger.database import Target
 from corral.core.crashpoints import registered
 from corral.local.servers import wait
@@ -88,4 +89,4 @@ async def test_catch_up_finds_a_lost_direct_message_and_revives_nothing(
     await bridge.settled(lost)
     async with bridge.bridge_down(catch_up_interval_s=0):
         quote = f"Quoted message from {alice.user_id}:\n> lunch?"
-        assert bridge.prompts() == [f"asked\n\n{quote}", "lost"]
+        assert bridge.prompts() == [f"asked\n\n{quote}\n\n{NOTE}", "lost"]

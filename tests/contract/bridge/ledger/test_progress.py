@@ -8,6 +8,7 @@ from corral.bridge import ports
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.worker import progress, steps
 from corral.bridge.worker.homeserver import Homeserver
+from corral.core.wire.status_facts import Failure, Todo
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, ROOM
 
@@ -55,6 +56,33 @@ async def test_the_step_and_the_list_are_shown_and_then_erased(chat, status):
     await chat.ask("task inf done", room=DIRECT)
     assert len(chat.find_posts(LIST, DIRECT)) == 2
     assert "pytest" not in await chat.ledger.fetchval(STORED)
+
+
+@pytest.mark.suite("ci")
+async def test_facts_count_and_wording_does_not(chat, status):
+    await chat.start(**FAST)
+    status.update(text="pytest", todo=Todo("Fix\n`it` now", 2, 5))
+    asked = await chat.write("task inf done", room=DIRECT)
+    await chat.wait_for_post("To-do: 2 of 5 done, now `Fix 'it' now`. Latest step:", DIRECT)
+    status.update(state=ports.TaskState.FAILED, notice="interrupted", text=f"Oh.\n\n{LIST}")
+    status["failure"] = Failure("Pushed.")
+    await chat.outcome(asked)
+    assert chat.find_posts("Pushed.", DIRECT)
+    assert not chat.find_posts(LIST, DIRECT)
+
+    for text, failure, ending in (
+        ("Stuck.", Failure(nothing_ran=True), "Send !retry"),
+        ("Nothing ran this time.", Failure(), "Part of the work may have run."),
+        (
+            "Used up.",
+            Failure(resets_at_ms=4_102_488_000_000),
+            "To continue then, send `!retry at 2100",
+        ),
+        ("Older. Nothing ran this time.", None, "Send !retry"),
+    ):
+        status.update(notice="agent_error", text=text, failure=failure)
+        await chat.ask("task inf done", room=DIRECT)
+        assert chat.find_posts(text, DIRECT)[0]["content"]["body"].startswith(f"{text}\n\n{ending}")
 
 
 async def test_one_message_lasts_across_a_question(chat, status):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from corral.cowboy.runner.protocol import QUESTIONS_OPEN, Progress
+from corral.core.wire.status_facts import Failure, StatusFacts, Todo, decode
+from corral.cowboy.runner.protocol import QUESTIONS_OPEN, Finished, Progress, RunResult
 from corral.cowboy.streams.connection import Full
 from tests.unit.cowboy.engine.model_redis import Faults
 from tests.unit.cowboy.engine.world import World
@@ -98,3 +99,31 @@ def test_an_answer_passes_a_full_backlog_of_newcomers():
     assert world.runner.running == [world.turn(answer).id]
     world.quiesce()
     assert [world.outcomes(entry)[-1] for entry in entries] == ["completed"] * 4
+
+
+@pytest.mark.parametrize(
+    ("outcome", "detail", "fields", "failure"),
+    [
+        ("start_failed", "", {}, Failure(nothing_ran=True)),
+        ("agent_error", "", {"work": b"Ran.", "resets_at_ms": 7}, Failure("Ran.", resets_at_ms=7)),
+        (
+            "exit_nonzero",
+            "asks to wait 2 h, until 2100-01-01 00:00 UTC",
+            {},
+            Failure(resets_at_ms=4_102_444_800_000),
+        ),
+    ],
+)
+def test_progress_and_notices_carry_their_facts(outcome, detail, fields, failure):
+    world = World(runner="acp", progress=True)
+    turn = world.turn(ask(world, b"red")).id
+    todo = StatusFacts(todo=Todo("test", 0, 1))
+    world.driver.on_runner_event(Progress(turn, 1, b"", b"", facts=todo.encode().encode()))
+    world.tick()
+    world.settle_all()
+    world.runner.runs.clear()
+    world.runner.events.append(Finished(turn, 1, RunResult(outcome, b"", detail, True, **fields)))
+    world.talk()
+    world.settle_all()
+    sent = [decode(one["corral_facts"]) for one in world.redis.outbox]
+    assert sent == [todo, StatusFacts(failure)]

@@ -143,6 +143,8 @@ class Conversation:
         question.asker = self.late.starter if late else self.current.asker
         if late:
             return question
+        if isinstance(request, Permission):
+            request.known_instructions = self.current.instructions
         transcript = self.current.transcript
         for form in self.questions.list_async():
             transcript.remove_paragraph(form.echo)
@@ -236,6 +238,7 @@ class Conversation:
         taken = self.current.transcript
         self.current.transcript = self._new_transcript()
         self.current.transcript.may_be_quiet = taken.may_be_quiet
+        self.current.transcript.todo = taken.todo
         self.current.transcript.adopt_tool_calls(taken)
         return taken
 

@@ -99,6 +99,7 @@ class ErrorSigns:
     """What an agent's updates say about the failure of one prompt. `time_zone` is its `TZ`."""
 
     def __init__(self, time_zone: str = "") -> None:
+        self.resets_at_ms = 0  # of the usage limit that it has described
         self._time_zone = time_zone
         self._limit: tuple[str, object] = ("", None)
 
@@ -121,6 +122,7 @@ class ErrorSigns:
         reset = read_reset(epoch_s, error, self._time_zone, datetime.now(UTC))
         if reset is None:
             return _LIMIT
+        self.resets_at_ms = round(reset.timestamp() * 1000)
         names = (name for words, name in _LIMIT_NAMES.items() if re.search(words, kind or error))
         return describe_limit(next(names, "usage"), reset)
 

@@ -9,6 +9,8 @@ from corral.core.wire import chats
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.questions.allowances import Allowances
+from corral.cowboy.runner.acp.questions.approvals import Permission, find_plan
+from corral.cowboy.runner.acp.questions.open_questions import Question
 from corral.cowboy.runner.protocol import PrepareRequest
 
 
@@ -40,6 +42,7 @@ class Prompt:
     denied: bool = False  # one of its calls was
     follow_up: PrepareRequest | None = None  # the words of a denial or an answer, to be sent next
     allowances: Allowances = field(default_factory=Allowances)
+    instructions: set[str] = field(default_factory=set)  # those that its asker has read in full
     schedule_context: object = None  # an answer has none of its own
     updates: int = 0  # thoughts included
     last_chunk: dict[str, Any] = field(default_factory=dict)
@@ -71,6 +74,20 @@ class Prompt:
 
     def mark_ended(self) -> None:
         self.state = State.CANCELLED if self.is_cancelled else State.ENDED
+
+    def mark_read(self, question: Question) -> None:
+        """Stop repeating what a question showed. Only an answer proves that it was posted.
+
+        A chat keeps its messages. Other clients may read only the latest, so they get all text.
+        """
+        if not (self.chat.place or self.chat.one_off):
+            return
+        pending = question.permission
+        pending.was_read = True
+        self.transcript.remove_posted(question.explanation)
+        if isinstance(pending, Permission):
+            pending.known_instructions.update(pending.list_instructions())
+            self.transcript.remove_posted(find_plan(pending.tool_call))
 
     def apply_update(self, update: dict[str, Any]) -> None:
         if update.get("sessionUpdate") == "agent_message_chunk":

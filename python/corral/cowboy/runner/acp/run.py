@@ -15,6 +15,7 @@ from corral.core import logs
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.decisions import FORM_SUFFIX
+from corral.core.wire.status_facts import StatusFacts
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
 from corral.cowboy.runner.acp.errors import AgentError
@@ -136,6 +137,7 @@ class AcpRun(BaseRun):
             self.stderr_bytes = process.stderr_bytes
         if isinstance(conversation.current.result, AgentError):
             stderr += conversation.current.result.diagnosis.encode(errors="replace")
+            result = replace(result, resets_at_ms=conversation.connection.signs.resets_at_ms)
         if conversation.session.settings.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         result = replace(result, work=self._settle_work(conversation, result))
@@ -174,6 +176,7 @@ class AcpRun(BaseRun):
             return _build_reply(open_questions.WITHDRAWN) if question.late else None
         if request.approval is None:
             return self._show(question, "Please answer by replying to this question.\n\n")
+        conversation.current.mark_read(question)
         if problem := open_questions.apply_answer(pending, request, self._pool.agent):
             return self._show(question, f"{problem}\n\n")
         conversation.question = None
@@ -261,7 +264,7 @@ class AcpRun(BaseRun):
 
     async def _report_progress(self, conversation: Conversation) -> None:
         """An unchanged report means that the agent is active, as when it thinks."""
-        reports, last, updates = 0, (b"", b""), conversation.current.updates
+        reports, last, updates = 0, (b"", b"", b""), conversation.current.updates
         started_s = reported_s = mono_s()
         while self._plan.progress and reports < PROGRESS_REPORTS_MAX:
             delay_s = PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**reports
@@ -271,10 +274,13 @@ class AcpRun(BaseRun):
             if mono_s() - started_s >= PROGRESS_INTERVAL_MAX_S:  # most calls end between reports
                 activity = activity or conversation.work.latest.encode()
             is_due = mono_s() - reported_s >= PROGRESS_INTERVAL_MAX_S
-            if (text, activity) != last or (is_due and conversation.current.updates != updates):
-                reports, last = reports + 1, (text, activity)
+            facts = StatusFacts(todo=conversation.current.transcript.todo).encode().encode()
+            report = text, activity, facts
+            if report != last or (is_due and conversation.current.updates != updates):
+                reports, last = reports + 1, report
                 updates, reported_s = conversation.current.updates, mono_s()
-                self._on_progress(Progress(self._request.turn, self._request.attempt, *last))
+                run = self._request.turn, self._request.attempt
+                self._on_progress(Progress(*run, text, activity, facts=facts))
 
     def _ask(
         self, conversation: Conversation, permission: Permission | Form, *, late: bool = False
@@ -291,8 +297,9 @@ class AcpRun(BaseRun):
 
     def _reply(self, conversation: Conversation) -> RunResult:
         transcript, rules = conversation.current.transcript, self._plan.output
+        has_text = transcript.has_answer and transcript.text.strip()
         if conversation.current.denied and (
-            conversation.current.result == "cancelled" or not transcript.has_answer
+            conversation.current.result == "cancelled" or not has_text
         ):
             transcript.note("Permission was denied, and the agent stopped.")
         elif note := _STOP_NOTES.get(str(conversation.current.result)):

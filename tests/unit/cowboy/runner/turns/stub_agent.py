@@ -4,6 +4,9 @@ Each line of a prompt is one step:
 
     ask KIND PATH    ask permission for a tool call, and reply with the chosen option
     run COMMAND      likewise, for a command
+    call JSON        report this tool call and ask permission for it, without a reply
+    withdraw         ask permission, and go on without the answer once the test resumes the agent
+    todo STATUS…     report a to-do list with an item of each status
     form JSON        ask for a form with these parameters, and reply with the response
     async TITLE      ask as Codex's `request_user_input_async` does, and go on
     steer OUTCOME    wait for a steering request, and reply with its text if it is `injected`
@@ -88,6 +91,16 @@ def run_step(line, request_id):  # noqa: PLR0912  one branch for each step
             say(ask(describe_call(rest)))
         case "run":
             say(ask(describe_call(f"execute {rest}") | {"rawInput": {"command": rest}}))
+        case "call":
+            update("tool_call", **json.loads(rest))
+            ask(json.loads(rest))
+        case "withdraw":
+            params = {"options": [{"optionId": "yes", "kind": "allow_once"}]}
+            send(id="ask", method="session/request_permission", params=params)
+            run_step("pause", request_id)
+        case "todo":
+            numbered = enumerate(rest.split())
+            update("plan", entries=[{"content": f"item {n}", "status": s} for n, s in numbered])
         case "form":
             say(json.dumps(call_client("elicitation/create", json.loads(rest))))
         case "async":

@@ -25,7 +25,8 @@ async def test_each_question_follows_the_reply_so_far_and_nothing_is_repeated(ru
     second = await runner.answer(first, "2")
     assert second.reply.startswith(b"> Where?b\n\nThe agent has a question.\n\n**When?**")
     approval = await runner.answer(second, "run make")
-    assert (await runner.answer(approval, "yes")).reply == b"> When?allow_once"
+    assert approval.reply.startswith(b"> When?")
+    assert (await runner.answer(approval, "yes")).reply == b"allow_once"
 
 
 async def test_a_long_reply_is_attached_to_the_question_and_a_skip_starts_nothing(runner):

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
+from corral.core.wire.status_facts import Todo, shorten_item
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
 from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
@@ -34,6 +35,16 @@ NOTES_MAX = 8  # about files that were not sent
 _TOOL_FIELDS = ("name", "title", "kind", "rawInput", "content", "locations")
 
 
+def _summarise_plan(entries: list[dict[str, Any]]) -> Todo | None:
+    """Count the entries, and name the one in progress, or else the next."""
+    if not entries:
+        return None
+    left = [entry for entry in entries if entry.get("status") != "completed"]
+    started = [entry for entry in left if entry.get("status") == "in_progress"]
+    item = str((started or left)[0].get("content") or "") if left else ""
+    return Todo(shorten_item(item), len(entries) - len(left), len(entries))
+
+
 class Transcript:
     """The agent's output for one prompt, without its secrets. No amount of it ends the prompt."""
 
@@ -44,6 +55,7 @@ class Transcript:
         self.files: list[Attachment] = []
         self.has_answer = False  # the text is more than blanks and the runner's notes
         self.may_be_quiet = False  # its reader takes `QUIET_REPLY` for no reply
+        self.todo: Todo | None = None
         self._conclusion_start = 0  # of the text after the last tool call
         self._has_notes = False
         self._rules, self._secrets, self._workspace = rules, secrets or Secrets({}), workspace
@@ -53,6 +65,7 @@ class Transcript:
         self._checklist = ""
         self._links: dict[str, bool] = {}  # whether each local path was attached
         self._pending_links: list[str] = []  # read at the end: the agent may still be writing
+        self._posted_links: list[str] = []  # likewise; their text is no longer in the reply
         self._file_notes: list[str] = []
         self._explained_bytes = 0
         self._dropped_bytes = 0
@@ -102,8 +115,37 @@ class Transcript:
     def take_explanation(self) -> str:
         """Return what the agent has written since its last question."""
         text = self.read_end(EXPLANATION_MAX_BYTES, self._explained_bytes)
-        self._explained_bytes = self._secrets.safe_length(self.text)
+        self._explained_bytes = len(self.text[: self._secrets.safe_length(self.text)].rstrip())
         return close_fence(text.strip())
+
+    def remove_posted(self, text: str) -> None:
+        """Drop whole paragraphs that a question has shown. Their linked files are still sent.
+
+        A shortened explanation matches nothing, so all of it stays.
+        """
+        posted = text.strip().encode(errors="replace")
+        start = self.text.rfind(posted, 0, self._explained_bytes)
+        if not posted or start < 0:
+            return
+        before = self.text[:start]
+        after = self.text[start + len(posted) :]
+        starts_line = not before.strip() or before.endswith(b"\n")
+        ends_line = not after.strip() or after.lstrip(b" ").startswith(b"\n")
+        is_in_code = before.count(b"```") % 2 or before.count(b"~~~") % 2
+        if is_in_code or not (starts_line and ends_line):
+            return
+        replace_links(text, self._keep_link)
+        kept = before + after.lstrip(b" ").lstrip(b"\n")
+        removed_bytes = len(self.text) - len(kept)
+        self.text = kept
+        self._explained_bytes = max(self._explained_bytes - removed_bytes, len(before.rstrip()))
+        if self._conclusion_start > start:
+            self._conclusion_start = max(self._conclusion_start - removed_bytes, start)
+
+    def _keep_link(self, path: str) -> bool:
+        if len(self._posted_links) < LINKS_MAX:
+            self._posted_links.append(path)
+        return False
 
     def build_reply(self) -> tuple[bytes, list[Attachment]]:
         """Return the text and the files, within their limits. Overflow becomes a file."""
@@ -116,6 +158,8 @@ class Transcript:
         attached = self.too_large and self._attach(overflow, first=True)
         for path in self._pending_links:
             self._attach_link(path, explicit=True)
+        for path in self._posted_links:
+            self._attach_link(path)
         if self._workspace is not None:
             self.text = bytearray(replace_links(self.text.decode(), self._attach_link).encode())
         for sentence in self._file_notes:
@@ -162,7 +206,9 @@ class Transcript:
                 if made and update.get("status") == "completed":
                     self._add_tool_output(as_list(call.get("content")))
             case "plan":
-                entries = map(as_object, self._secrets.redact_json(as_list(update.get("entries"))))
+                redacted = self._secrets.redact_json(as_list(update.get("entries")))
+                entries = list(map(as_object, redacted))
+                self.todo = _summarise_plan(entries)
                 self._checklist = "\n".join(
                     f"- {'☑' if entry.get('status') == 'completed' else '☐'} "
                     + escape(str(entry.get("content")))

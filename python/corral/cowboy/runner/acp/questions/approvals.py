@@ -23,6 +23,8 @@ ALWAYS_REACH = (
     '"Always" also covers other people\'s requests. The agent may keep it for good, and for all '
     "its conversations, in other rooms too."
 )
+PLAN_ABOVE = "The plan is above."
+EVERY_TIME_WARNING = f"With **yes {EVERY_TIME}**, the files that it runs may change meanwhile."
 EVERY_TIME_OFFER = (
     f"**yes {EVERY_TIME}** allows exactly this command, in this directory, until this request "
     "ends. The files that it runs may change meanwhile."
@@ -45,6 +47,13 @@ class Permission:
     remember: Callable[[], None] | None = None  # set if the command may be allowed every time
     outlives_prompt: bool = False
     selected: Choice | None = None
+    was_read: bool = False  # its chat still shows the whole plan
+    known_instructions: set[str] = field(default_factory=set)  # shared by a prompt's questions
+
+    def list_instructions(self) -> set[str]:
+        """Name the ways to answer that the question explains."""
+        offered = {"words": True, "options": self._listed, EVERY_TIME: self.remember}
+        return {name for name, is_offered in offered.items() if is_offered}
 
     def only(self, kind: str) -> Choice | None:
         """Return the option of this kind, unless there are several: those are a real choice."""
@@ -62,11 +71,20 @@ class Permission:
         """Return the question as Markdown, after the agent's explanation."""
         replies = ["**yes**"] * bool(self.only("allow_once"))
         replies += ["**always**"] * bool(self.only("allow_always"))
+        unknown = self.list_instructions() - self.known_instructions
         text, attached = format_question(
-            self.tool_call, left_s, self._listed, ", ".join(replies), self.cwd
+            self.tool_call,
+            left_s,
+            self._listed,
+            ", ".join(replies),
+            self.cwd,
+            brief=unknown <= {EVERY_TIME},
+            repeated=self.was_read,
         )
-        if self.remember:
+        if EVERY_TIME in unknown:
             text += f"\n\n{EVERY_TIME_OFFER}"
+        elif self.remember:
+            text += f" {EVERY_TIME_WARNING}"
         if plan := find_plan(self.tool_call).strip():  # Codex also writes it as a message
             explanation = "" if explanation in plan else close_fence(explanation.replace(plan, ""))
         return f"{explanation.rstrip()}\n\n{text}".lstrip("\n"), attached
@@ -155,12 +173,21 @@ def find_option(options: object, kind: str) -> str | None:
 
 
 def format_question(
-    tool_call: Mapping[str, Any], left_s: float,
-    options: Sequence[Choice] = (), replies: str = "**yes**", cwd: Path | None = None,
-) -> tuple[str, list[Attachment]]:  # fmt: skip
+    tool_call: Mapping[str, Any],
+    left_s: float,
+    options: Sequence[Choice] = (),
+    replies: str = "**yes**",
+    cwd: Path | None = None,
+    *,
+    brief: bool = False,
+    repeated: bool = False,
+) -> tuple[str, list[Attachment]]:
     """Return the question as Markdown, with the whole request attached if it is too long."""
     plan = find_plan(tool_call)
     shown_plan, attached = shorten(plan, "plan.md")
+    if plan and repeated:
+        shown_plan = PLAN_ABOVE
+        attached = []
     if plan:
         arguments = as_object(tool_call.get("rawInput")).items()
         content = as_list(tool_call.get("content"))
@@ -177,8 +204,12 @@ def format_question(
     if "always" in replies or any(option.kind == "allow_always" for option in options):
         paragraphs.append(ALWAYS_REACH)
     words = " or ".join(filter(None, [replies, "**no**"]))
-    choices = ", or with an option's number or name" * bool(options)
-    paragraphs.append(f"Reply {words}{choices}. No answer within {left} means no.")
+    if brief:
+        choices = ", or an option," if options else ""
+        paragraphs.append(f"Reply {words}{choices} within {left}.")
+    else:
+        choices = ", or with an option's number or name" if options else ""
+        paragraphs.append(f"Reply {words}{choices}. No answer within {left} means no.")
     return "\n\n".join(filter(None, paragraphs)), attached
 
 

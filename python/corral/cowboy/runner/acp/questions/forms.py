@@ -39,6 +39,7 @@ class Form:
     def __init__(self, request: Mapping[str, Any]) -> None:
         self.allowed: asyncio.Future[bool] = asyncio.Future()
         self.outlives_prompt = False
+        self.was_read = False  # its chat still shows the whole message
         self.response: dict[str, object] = {"action": "cancel"}
         schema = as_object(request.get("requestedSchema"))
         properties = as_object(schema.get("properties"))
@@ -88,6 +89,9 @@ class Form:
     def describe(self, left_s: float, explanation: str) -> tuple[str, list[Attachment]]:
         """Return the next field's question as Markdown."""
         message, attached = shorten(self._message, "question.md")
+        if self.was_read and len(message) > LABEL_MAX_CHARS:
+            message = "The question is above."
+            attached = []
         paragraphs = [explanation, "" if self._answered else message]
         if not self._keys:
             paragraphs.append("Reply **yes** or **no**.")

@@ -1,0 +1,93 @@
+"""What a notice or a progress report says, as data. No I/O.
+
+cowboy writes one JSON object to the outbox, and the gateway shows it in the task's metadata.
+"""
+
+import json
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from corral.core.text import storable
+
+FACTS_FIELD: Final = "corral_facts"
+FACTS_KEY: Final = "urn:corral:a2a:facts:1"
+ITEM_MAX_CHARS: Final = 200
+ITEMS_MAX: Final = 1_000_000
+RESET_MAX_MS: Final = 32_503_680_000_000  # the year 3000
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    actions: str = ""  # the list of the turn's tool calls
+    nothing_ran: bool = False  # true only if that is certain
+    resets_at_ms: int = 0  # the end of a usage limit, if one is known
+
+
+@dataclass(frozen=True, slots=True)
+class Todo:
+    """An agent's to-do list. `item` is the current one, and is empty once all are done."""
+
+    item: str
+    done: int
+    total: int
+
+
+@dataclass(frozen=True, slots=True)
+class StatusFacts:
+    failure: Failure | None = None
+    todo: Todo | None = None
+
+    def to_json(self) -> dict[str, object]:
+        return {name: value for name, value in asdict(self).items() if value}
+
+    def encode(self) -> str:
+        """Return the outbox field, which is empty if nothing is known."""
+        known = self.to_json()
+        return json.dumps(known, separators=(",", ":")) if known else ""
+
+
+def decode(field: bytes | str) -> StatusFacts:
+    """Read the outbox field. One that is not JSON counts as absent."""
+    try:
+        return _read_facts(json.loads(field) if field else None)
+    except (ValueError, RecursionError):
+        return StatusFacts()
+
+
+def read_metadata(metadata: object) -> StatusFacts:
+    """Return the facts in a task's metadata. Unknown keys and invalid facts are ignored."""
+    return _read_facts(metadata.get(FACTS_KEY) if isinstance(metadata, dict) else None)
+
+
+def _read_facts(value: object) -> StatusFacts:
+    if not isinstance(value, dict):
+        return StatusFacts()
+    return StatusFacts(_read_failure(value.get("failure")), _read_todo(value.get("todo")))
+
+
+def _read_failure(value: object) -> Failure | None:
+    if not isinstance(value, dict):
+        return None
+    actions = value.get("actions")
+    return Failure(
+        actions=storable(actions) if isinstance(actions, str) else "",
+        nothing_ran=value.get("nothing_ran") is True,
+        resets_at_ms=_read_number(value.get("resets_at_ms"), RESET_MAX_MS),
+    )
+
+
+def _read_todo(value: object) -> Todo | None:
+    if not isinstance(value, dict) or not isinstance(item := value.get("item"), str):
+        return None
+    total = _read_number(value.get("total"), ITEMS_MAX)
+    done = _read_number(value.get("done"), total)
+    return Todo(shorten_item(item), done, total) if total else None
+
+
+def shorten_item(item: str) -> str:
+    return storable(item if len(item) <= ITEM_MAX_CHARS else f"{item[: ITEM_MAX_CHARS - 1]}…")
+
+
+def _read_number(value: object, limit: int) -> int:
+    """Return 0 for an invalid number. Protobuf's JSON writes every number as a float."""
+    return int(value) if isinstance(value, int | float) and 0 <= value <= limit else 0
