@@ -154,6 +154,11 @@ RETRY: Final = RoomCommand(
     "`!retry`, `!retry at 15:00`: run your request again after a failure or an unknown outcome",
     pattern=r"!retry(\s.*)?",
 )
+NOW: Final = RoomCommand(
+    "!now",
+    "`!now TEXT`: correct your running request (`!now` alone hands over your waiting message)",
+    pattern=r"!now([:,]?\s.*)?",
+)
 SCHEDULE: Final = RoomCommand(
     "!schedule",
     "`!schedule in 2h TEXT`, `!schedules`, `!unschedule`: ask later, or regularly",
@@ -163,6 +168,7 @@ COMMANDS: Final = (
     RoomCommand("!agents", "`!agents`: list the agents you can use", _list_agents),
     RoomCommand("!status", "`!status`: show this room's open requests", _list_requests),
     NEW,
+    NOW,
     CANCEL,
     RETRY,
     SCHEDULE,

@@ -61,3 +61,6 @@ GAP_STORED = register("account.gap.stored", "a room's gap is committed, the sync
 GAP_ADMITTED = register("account.gap.admitted", "a gap's events are committed; it is still open")
 GAP_FILLED = register("account.gap.filled", "a gap is closed or shortened; that is not announced")
 CHAT_CREATED = register("account.chat.created", "a direct chat exists, but is not recorded")
+STEERING_PREPARED = register("steering.call.prepared", "a correction has left the queue, unsent")
+STEERING_CALLED = register("steering.call.answered", "the agent has a correction; not recorded")
+STEERING_SETTLED = register("steering.call.settled", "a correction's notice is not sent yet")

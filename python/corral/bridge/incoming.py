@@ -91,6 +91,7 @@ class Mention:
     retry_with: tuple[str, ...] = ()  # the follow-ups that go with `retry_of`
     retry_events: tuple[str, ...] = ()  # the messages of all those jobs
     has_thread_gap: bool = False  # its thread has messages that the agent does not get
+    steers: bool = False  # it is meant for its sender's running turn
 
     @property
     def prompt(self) -> str:
@@ -206,6 +207,9 @@ class NoticeKind(StrEnum):
     ASIDE = "aside"  # a message waits for its sender's approval
     SCHEDULE = "schedule"  # its text is stored with it
     HELD = "held"  # likewise
+    NOW = "now"  # likewise; the outcome of `!now`
+    STEERING = "steering"  # likewise; a hint about `!now` that is no final reply
+    COMMAND_REPLY = "command_reply"  # likewise; the agent's, to a command during a turn
     BEHIND_QUESTION = "behind_question"  # likewise
     ALERT = "alert"  # likewise; it never expires
 
@@ -232,6 +236,7 @@ class RoomNotice:
     edited_ms: int | None = None  # set if `command` comes from an edit of this time
     by_power: bool = False  # the sender's power level allows pausing other people's schedules
     named_jobs: tuple[str, ...] = ()  # its text is followed by a list of their messages
+    refers_to: str | None = None  # the event that a bare `!now` replies to
 
     @classmethod
     def in_reply(cls, kind: str, message: Mention) -> "RoomNotice":

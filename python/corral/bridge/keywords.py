@@ -17,6 +17,8 @@ from corral.core.wire.decisions import (
 CANCEL_PATTERN: Final = r"(?:!(?:cancel|stop)(?![\w-])|/(?:cancel|stop)\s*\Z)"
 
 _CANCEL: Final = re.compile(CANCEL_PATTERN, re.IGNORECASE)
+_NOW_WITH_TEXT: Final = re.compile(r"!now[:,]?\s+(?=\S)", re.IGNORECASE)
+_INSTANT_COMMAND: Final = re.compile(r"!(mode|usage)([ \t][^\n]{0,200})?", re.IGNORECASE)
 _NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
 _CODE: Final = re.compile(r"\A[1-9]\d{3}[\s,.:]{1,4}|[\s,.:]{1,4}[1-9]\d{3}\Z")
 _NUMBER: Final = re.compile(r"[1-9]\d?\.?")
@@ -42,6 +44,17 @@ _LENGTH_MAX: Final = 100
 def is_cancel_command(text: str) -> bool:
     """`!cancel` or `!stop`, whatever follows, or either word alone after a slash."""
     return _CANCEL.match(text) is not None
+
+
+def split_now(text: str) -> tuple[bool, str]:
+    """Return whether the text follows `!now`, and the text without that command."""
+    command = _NOW_WITH_TEXT.match(text)
+    return (True, text[command.end() :]) if command else (False, text)
+
+
+def is_instant_command(text: str) -> bool:
+    """Whether the text is an agent's command that need not wait for the running turn."""
+    return _INSTANT_COMMAND.fullmatch(text) is not None
 
 
 def split_new(text: str) -> tuple[bool, str]:

@@ -184,6 +184,7 @@ class Card:
     approval_timeout_s: float | None = field(default=None, compare=False)
     # Set if the agent reports what its tasks wait for, and its runner times their turns.
     wait_timeout_s: float | None = field(default=None, compare=False)
+    steering: bool = field(default=False, compare=False)  # it honours `Chat.steer`
 
 
 CardResult = Card | Unreachable | AuthFailed | Refused

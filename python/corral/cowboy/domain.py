@@ -31,6 +31,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from corral.core.ids import digest, hex_id
+from corral.core.wire.steering import STEER_ID, STEER_KIND
 from corral.core.wire.waits import REPORT_FIELD
 from corral.cowboy import attachments
 
@@ -120,6 +121,7 @@ class Outcome(StrEnum):
     ATTACHMENTS_INVALID = "attachments_invalid"
     BACKGROUND_STOPPED = "background_stopped"
     AUDIO_NOT_UNDERSTOOD = "audio_not_understood"
+    NOT_STEERED = "not_steered"
 
 
 REPLY_OUTCOMES = frozenset({Outcome.COMPLETED, Outcome.INPUT_REQUIRED, Outcome.FAILED})
@@ -155,6 +157,7 @@ NOTICES: Mapping[Outcome, str] = {
     "it. Ask it to check what was done.",
     Outcome.AUDIO_NOT_UNDERSTOOD: "The audio was not understood, so the agent did not get it. Type "
     "your message, or add a caption to pass the file on.",
+    Outcome.NOT_STEERED: "No running turn could take this message, so the agent did not get it.",
 }
 # These say that nothing ran, which holds only for the turn's last attempt.
 NOT_RUN_OUTCOMES = (Outcome.START_FAILED, Outcome.PAYLOAD_LOST, Outcome.AUDIO_NOT_UNDERSTOOD)
@@ -182,6 +185,7 @@ CHAT_KEY = b"corral_chat"
 REPORT_KEY = REPORT_FIELD.encode()
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it
 LARGE_BYTES = 32 * 1024  # from this size, a message or reply counts against the byte limits
+_STEER_KIND = STEER_KIND.encode()
 _APPROVAL_KEY, _ATTACHMENTS_KEY = APPROVAL_FIELD.encode(), attachments.FIELD.encode()
 
 
@@ -291,6 +295,8 @@ def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
     if kind_text == b"cancel":
         kind = Kind.CANCEL
         content = b""
+    elif kind_text == _STEER_KIND:
+        fields = {**fields, _APPROVAL_KEY: STEER_ID}
     elif kind_text != b"message":
         refusal = Outcome.KIND_UNKNOWN
     if not acceptable:

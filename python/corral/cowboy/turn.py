@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from corral.core.errors import CorralError
+from corral.core.wire.steering import STEER_ID
 from corral.cowboy import late
 from corral.cowboy.domain import TERMINAL, TRANSITIONS, Ack, Kind, Outcome, Slot, State
 
@@ -70,7 +71,10 @@ class Turn:
         """The turn's queue: its channel. Entries without a channel share one queue.
 
         Answers to permission requests have a second queue, because the first waits for them.
+        Steering has a third, because an answer's turn lasts as long as the work that follows.
         """
+        if self.approval == STEER_ID:
+            return (self.channel or b"") + 2 * ANSWER_KEY_SUFFIX
         if self.approval is not None:
             return (self.channel or b"") + ANSWER_KEY_SUFFIX
         return self.channel or b""

@@ -7,6 +7,7 @@ from typing import Any, Final
 from corral import __version__
 from corral.core.wire import a2a, waits
 from corral.core.wire.schedule_requests import CONTEXT_KEY
+from corral.core.wire.steering import STEERING_URI
 from corral.gateway.domain import DAY_S, RESPONSE_MAX_BYTES
 
 _BEARER: Final = {"httpAuthSecurityScheme": {"scheme": "Bearer"}}
@@ -48,6 +49,8 @@ def build_card(
     about = "A message's metadata can describe its chat: `place`, `group`, `admin`, `unprompted`."
     shared = {a2a.SHARED_FILES_PARAMETER: profile.shared_files}
     extensions.append(_build_extension(a2a.CHAT_URI, about, shared))
+    about = "With `steer` in its chat, a message goes to its sender's running turn or is rejected."
+    extensions.append(_build_extension(STEERING_URI, about, {}))
     extensions += _describe_limits(profile, wait_timeout_s)
     if profile.schedule_tool:
         about = "The agent uses the sender's time zone and schedules, from a message's metadata."

@@ -291,6 +291,7 @@ _OUTCOMES: Final[Mapping[str, State | None]] = {
     "content_too_large": State.REJECTED,
     "metadata_invalid": State.REJECTED,
     "kind_unknown": State.REJECTED,
+    "not_steered": State.REJECTED,
     # These leave the task unchanged.
     "held": None,
     "cancel_applied": None,

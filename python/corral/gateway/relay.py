@@ -26,7 +26,8 @@ from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, UnavailableError
 from corral.core.redis.connection import ClusterError, ReplicaAck
-from corral.core.wire import a2a, status_facts, waits
+from corral.core.wire import a2a, chats, status_facts, waits
+from corral.core.wire.steering import STEER_KIND
 from corral.gateway import attachments, crashpoints, domain
 from corral.gateway.domain import Answer, Delivery, State
 from corral.gateway.redis_connection import Stream, connect, reraise_cancellation, run_command
@@ -294,6 +295,8 @@ def inbox_fields(delivery: Delivery) -> list[str]:
             fields["corral_approval"] = delivery.approval
         if delivery.chat:
             fields["corral_chat"] = delivery.chat
+            if not delivery.approval and chats.decode(delivery.chat.encode()).steer:
+                fields["kind"] = STEER_KIND
     return [word for pair in fields.items() for word in pair]
 
 

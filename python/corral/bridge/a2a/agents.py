@@ -74,6 +74,7 @@ class HttpAgents:
                 streams=endpoint.card.streaming and subscribe,
                 schedule_context=endpoint.card.schedule_context,
                 chat=endpoint.card.chat,
+                steering=endpoint.card.steering,
                 turn_timeout_s=endpoint.card.turn_timeout_s,
                 approval_timeout_s=endpoint.card.approval_timeout_s,
                 wait_timeout_s=endpoint.card.wait_timeout_s,

@@ -18,6 +18,7 @@ from corral.bridge.matrix.fields import as_dict, as_list
 from corral.core.text import storable
 from corral.core.wire import a2a, waits
 from corral.core.wire.schedule_requests import CONTEXT_KEY
+from corral.core.wire.steering import STEERING_URI
 
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
 SIZE_MAX_BYTES: Final = 64 * 1024 * 1024  # a card cannot raise a limit further
@@ -71,6 +72,7 @@ class AgentCard:
     wait_timeout_s: float | None = None  # set if it reports waits, and its runner times turns
     prompt_max_bytes: int | None = None
     response_max_bytes: int | None = None
+    steering: bool = False
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -115,6 +117,7 @@ def parse(body: bytes) -> AgentCard:
         late_output=any(extension["uri"] == a2a.LATE_OUTPUT_URI for extension in extensions),
         schedule_context=any(extension["uri"] == CONTEXT_KEY for extension in extensions),
         chat=bool(chats),
+        steering=any(extension["uri"] == STEERING_URI for extension in extensions),
         shared_files=any(as_dict(one, "params").get(a2a.SHARED_FILES_PARAMETER) for one in chats),
         required=tuple(
             extension["uri"]

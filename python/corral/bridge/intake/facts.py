@@ -95,6 +95,8 @@ class Batch:
             return True
         if stop_phrases.may_mean_stop(text):
             return True
+        if commands.find_command(text) is commands.NOW:
+            return True
         if facts.mentioned is not None:
             return False
         may_follow = self.rules.merge_messages and quotes.extract_attachments(message.content)

@@ -44,6 +44,7 @@ class Request:
     starts_conversation: bool = False  # it follows `!new`
     is_bare: bool = False  # a command that the agent runs, and must get alone
     interrupts: str | None = None  # the request that it cancels first
+    steers: bool = False  # it follows `!now`
 
 
 Intent = Command | Stop | Answer | Request
@@ -53,8 +54,9 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     if recipient.via is Via.FILE:
         return Request(facts.text, may_answer=False)
     is_new, text = keywords.split_new(facts.text)
+    is_now, text = keywords.split_now(text)
     if facts.links and facts.open_requests:
-        if not is_new and _names_option(facts, recipient, text):
+        if not (is_new or is_now) and _names_option(facts, recipient, text):
             return Answer(text)
         target = _choose_request(facts, recipient)
         if _is_stop(facts, recipient, text, target):
@@ -67,8 +69,14 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     command = commands.find_command(text)
     if command and not command.for_agent:
         return Command(text, command)
-    if is_new or command:
-        return Request(text, may_answer=False, starts_conversation=is_new, is_bare=bool(command))
+    if is_new or is_now or command:
+        return Request(
+            text,
+            may_answer=False,
+            starts_conversation=is_new,
+            is_bare=bool(command),
+            steers=is_now and not command,
+        )
     return Answer(text) if keywords.is_decision(text) else Request(text)
 
 

@@ -39,7 +39,7 @@ async def resolve_message(batch: Batch, facts: Facts) -> list[Classified]:
     """Return what the ledger must store for the message. Empty if it is meant for no agent."""
     results = []
     for recipient in recipients.find_recipients(facts, batch.ghosts, batch.rules):
-        results += await _resolve_for(batch, facts, recipient)
+        results += await _resolve_for(batch, facts, recipients.aim_correction(facts, recipient))
     if facts.links and stop_phrases.may_mean_stop(facts.text):
         results += _explain_stopping(batch, facts, results)
     return results
@@ -150,6 +150,8 @@ async def _resolve_command(
         return request  # the worker reports that the agent is not a member
     if intent.command is commands.CANCEL:
         return RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, request)
+    if intent.command is commands.NOW:
+        return replace(RoomNotice.in_reply(NoticeKind.NOW, request), refers_to=request.reply_to)
     if intent.command is commands.SCHEDULE:
         if is_creation(request.text):
             request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from corral.bridge import commands
+from corral.bridge import commands, keywords
 from corral.bridge.context_keys import ContextKey
 from corral.bridge.incoming import UNTRUSTED, Mention
 from corral.bridge.intake import answers, history, mentions, quotes, thread_gaps, visibility
@@ -127,6 +127,8 @@ def build_request(
         request.may_answer = False
     elif isinstance(intent, Request):
         request.may_answer, request.interrupts = intent.may_answer, intent.interrupts
+        request.steers = intent.steers or keywords.is_instant_command(intent.text)
+        request.answer_only = intent.steers and keywords.is_decision(intent.text)
     request.separate = bool(message.content.get(SEPARATE))
     request.is_command = commands.is_only_command(intent.text)
     request.untrusted = facts.event.get(UNTRUSTED)

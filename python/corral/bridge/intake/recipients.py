@@ -67,6 +67,19 @@ def find_recipients(facts: Facts, ghosts: Ghosts, rules: RoomRules) -> list[Reci
     )
 
 
+def aim_correction(facts: Facts, recipient: Recipient) -> Recipient:
+    """Outside threads, `!now` means the conversation of its sender's only running request."""
+    if facts.message.thread_root or commands.find_command(facts.text) is not commands.NOW:
+        return recipient
+    running = {
+        Recipient(link.ghost, recipient.via, context_key=link.context_key)
+        for link in facts.open_requests
+        if link.waiting_s is None
+        if recipient.via is Via.COMMAND or link.ghost == recipient.ghost
+    }
+    return running.pop() if len(running) == 1 else recipient
+
+
 def _find_replied_agent(facts: Facts, ghosts: Ghosts) -> str | None:
     message = facts.message
     if message.reply_to is None:

@@ -27,6 +27,7 @@ async def read_messages(batch: Batch, command: Mention, job: Any, asked_ms: int)
         current = original | {"content": content, "room_id": job["room_id"]}
         message = events.parse_message(current, asker.position)
         _, text = keywords.split_new(mentions.find(content, message.body, batch.ghosts).text)
+        _, text = keywords.split_now(text)
         named = commands.find_command(text)
         if (named and not named.for_agent) or keywords.is_stop(text):
             return []  # it was edited into a command

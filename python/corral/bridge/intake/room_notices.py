@@ -17,6 +17,7 @@ from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import SIDE_NOTES, NoticeKind
 from corral.bridge.intake import named_messages
 from corral.bridge.intake.lookups import Lookups
+from corral.bridge.ledger import steering
 from corral.bridge.ledger.conversations import SQL, Conversations
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.waits import Waits
@@ -82,6 +83,7 @@ class RoomNotices:
         await self.ledger.execute(
             SQL["mark_behind_question"], self.order_per_conversation, BEHIND_QUESTION
         )
+        await self.ledger.execute(steering.SQL["offer"], steering.OFFER)
         await self.waits.announce(self.ledger)
         for row in await self.ledger.fetch(SQL["due_notices"], list(self._retry_at_s), BATCH):
             await self._deliver(row)
@@ -137,7 +139,12 @@ class RoomNotices:
         content = await run_renderer(
             text, lambda: messages.room_notice(text, place, our_id=row["notice_id"])
         )
-        if row["kind"] in (NoticeKind.DELAYED, NoticeKind.THREAD_GAP, *SIDE_NOTES):
+        if row["kind"] in (
+            NoticeKind.DELAYED,
+            NoticeKind.STEERING,
+            NoticeKind.THREAD_GAP,
+            *SIDE_NOTES,
+        ):
             content = {**content, messages.PARTIAL: True}
         if row["notify"]:
             is_alert = row["kind"] == NoticeKind.ALERT

@@ -19,7 +19,15 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
-from corral.bridge.ledger import admission_plan, answers, audit, budgets, conversations, snapshot
+from corral.bridge.ledger import (
+    admission_plan,
+    answers,
+    audit,
+    budgets,
+    conversations,
+    snapshot,
+    steering,
+)
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
 from corral.bridge.ledger.snapshot import LedgerSnapshot
@@ -254,6 +262,9 @@ class LedgerAdmission:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
         await conversations.write(connection, plan, self._limits.schedules)
         await answers.write(connection, plan)
+        for job in plan.detailed:
+            if job.mention.steers:
+                await steering.mark_request(connection, job.job_id, job.mention)
         redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
         redacted += await self._write_redactions(connection, plan.redacted_in_retry)
         await budgets.limit_notices(connection, plan.windowed, self._limits.budgets)

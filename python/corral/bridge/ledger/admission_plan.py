@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any, Final
 
-from corral.bridge import approvals, ids
+from corral.bridge import approvals, ids, keywords
 from corral.bridge.approvals import Answered, Question, Unclear
 from corral.bridge.budgets import accounts_of
 from corral.bridge.context_keys import remove_branch
@@ -212,12 +212,13 @@ class _Planner:
         if reason in ONCE_PER_WINDOW:
             denial = Denial(job_id, reason, mention.room_id, mention.ghost, mention.sender)
             self._plan.windowed.append(denial)
-        flagged = mention.mergeable or mention.plain or mention.retry_of
+        flagged = mention.mergeable or mention.plain or mention.retry_of or mention.steers
         if mention.attachments or mention.context_key or flagged or _stands_alone(mention):
             self._plan.detailed.append(self._plan.jobs[-1])
         if reason is None and mention.has_thread_gap:
             self._plan.notices.append(_make_gap_notice(mention))
-        if reason is None and mention.may_answer:
+        is_correction = mention.steers and not keywords.is_instant_command(mention.text)
+        if reason is None and (mention.may_answer or is_correction):
             self._plan_aside(job_id, mention)
 
     def _plan_aside(self, job_id: str, message: Mention) -> None:
@@ -342,7 +343,9 @@ class _Planner:
         """Cancel the follow-ups of a stopped job, with one notice. False if it has none."""
         ended = {control.job_id for control in self._plan.canceled}
         wanted = [job for job in queued if job.job_id not in ended and _is_follow_up(head, job)]
-        withdrawn = tuple(job.job_id for job in wanted if self._cancel_job(job, cancel))
+        canceled = [job for job in wanted if self._cancel_job(job, cancel)]
+        wanted = [job for job in canceled if not job.is_steered]  # that may have arrived
+        withdrawn = tuple(job.job_id for job in wanted)
         if not withdrawn:
             return False
         notice = RoomNotice(

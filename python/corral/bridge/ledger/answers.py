@@ -26,6 +26,8 @@ _HINT_KINDS: Final = (
     NoticeKind.ASIDE,
     NoticeKind.BEHIND_QUESTION,
     NoticeKind.DELAYED,
+    NoticeKind.NOW,
+    NoticeKind.STEERING,
     NoticeKind.REACTION_UNENCRYPTED,
     NoticeKind.THREAD_GAP,
     NoticeKind.WAITING,

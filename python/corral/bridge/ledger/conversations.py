@@ -18,6 +18,7 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
+from corral.bridge.ledger import steering
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.retry_choice import PastJob, find_candidates
@@ -233,6 +234,8 @@ async def _apply(
         await retries.cancel_retries(connection, notice)
     elif notice.kind == NoticeKind.NEW:
         await _end_conversation(connection, notice.context_key or notice.room_id, notice, plan)
+    elif notice.kind == NoticeKind.NOW:
+        await steering.mark_waiting(connection, notice, _list_later_jobs(plan, notice))
     elif notice.kind == NoticeKind.GUEST:
         await connection.execute(SQL["drop_predecessors"], notice.room_id, notice.ghost)
         later = _list_later_jobs(plan, notice)

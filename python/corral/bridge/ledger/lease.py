@@ -91,6 +91,13 @@ class LeasedJob:
         """Return the jobs that wait behind this one in its conversation, in order."""
         return [Job.of(row) for row in await self._ledger.fetch(SQL["followers"], self.job.job_id)]
 
+    async def read_corrections(self) -> list[Job]:
+        """Return the jobs that are on their way to this one's turn, in order."""
+        return [Job.of(row) for row in await self._retry_read(self._ledger.fetch, "corrections")]
+
+    async def mark_steerable(self) -> None:
+        await self.change("steerable")
+
     async def merge(self, jobs: Sequence[Job], *, prompt: str, attachments: str | None) -> None:
         """Take over the messages of these jobs, unless one has changed since it was read."""
         versions = [job.job_id for job in jobs], [job.generation for job in jobs]

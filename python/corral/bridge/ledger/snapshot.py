@@ -65,6 +65,7 @@ class OpenJob:
     stands_alone: bool = False  # a command, or a message with `corral.separate`
     aside_to: str | None = None
     wait_cause: str | None = None
+    is_steered: bool = False  # it was possibly sent to a running turn
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":

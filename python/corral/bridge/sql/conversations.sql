@@ -110,11 +110,13 @@ SELECT retry_job || retry_with FROM bridge_schedules
  WHERE event_id = $1 AND owner = $2 AND retry_job IS NOT NULL ORDER BY state = 'ended' LIMIT 1;
 
 -- name: requests
--- The jobs $1 in order, each with the ids of its messages.
+-- The jobs $1 in order, each with the ids of its messages. A retry may have corrections of its own.
 SELECT d.job_id, d.ghost, d.retried_by, first.room_id,
        coalesce(d.retry_events,
                 first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
-                                         WHERE merged_into = first.job_id ORDER BY seq)) AS events
+                                         WHERE merged_into = first.job_id ORDER BY seq))
+       || ARRAY(SELECT event_id FROM bridge_delegations
+                 WHERE merged_into = d.job_id AND d.retry_of IS NOT NULL ORDER BY seq) AS events
   FROM bridge_delegations AS d
   JOIN bridge_delegations AS first ON first.job_id = coalesce(d.retry_of, d.job_id)
  WHERE d.job_id = ANY ($1::text[]) ORDER BY d.seq;

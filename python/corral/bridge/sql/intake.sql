@@ -42,7 +42,7 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                'job_id', job_id, 'event_id', event_id, 'sender', sender,
                'room_id', coalesce(moved_to, room_id),
                'ghost', ghost, 'state', state, 'thread_root', thread_root,
-               'leased', lease_owner IS NOT NULL,
+               'leased', lease_owner IS NOT NULL, 'is_steered', (steering = 'sent') IS TRUE,
                'input_generation', input_generation, 'origin', origin, 'context_key', context_key,
                'mergeable', mergeable, 'asks_approval', asks_approval, 'choices', choices,
                'stands_alone', is_command OR separate, 'aside_to', aside_to, 'wait_cause', wait_cause,
@@ -166,6 +166,7 @@ UPDATE bridge_delegations AS d
        lease_owner = NULL, lease_expires_at = NULL
  WHERE job_id = $1 AND sender = $2
    AND state IN ('pending', 'a2a_prepared') AND attempts = never_left
+   AND steering IS DISTINCT FROM 'sent'
    AND NOT EXISTS (SELECT FROM bridge_delegations WHERE merged_into = d.job_id)
 RETURNING job_id, pg_notify('bridge_work', '');
 

@@ -34,13 +34,22 @@ SELECT later.* FROM bridge_delegations AS head
    AND later.ghost = head.ghost AND later.context_key IS NOT DISTINCT FROM head.context_key
  WHERE head.job_id = $1 AND later.state = 'pending' ORDER BY later.seq;
 
+-- name: corrections
+SELECT * FROM bridge_delegations
+ WHERE steers = $1 AND state = 'pending' AND steering IN ('wanted', 'sent') ORDER BY seq;
+
+-- name: steerable
+UPDATE bridge_delegations SET generation = generation + 1, steerable = true
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+RETURNING *;
+
 -- name: merge
 -- End the jobs $4, at generations $5, as merged into this one, which gets the prompt $6 and the
 -- files $7. If one of them was edited, cancelled or claimed meanwhile, nothing is merged.
 WITH free AS MATERIALIZED (
     SELECT job_id FROM bridge_delegations AS d
      WHERE (job_id, generation) IN (SELECT * FROM unnest($4::text[], $5::bigint[]))
-       AND state = 'pending' AND lease_owner IS NULL
+       AND state = 'pending' AND lease_owner IS NULL AND steering IS DISTINCT FROM 'sent'
        AND NOT EXISTS (SELECT FROM bridge_delegation_controls WHERE job_id = d.job_id)
        FOR UPDATE SKIP LOCKED
 ), complete AS (

@@ -11,7 +11,7 @@ from corral.bridge.a2a.errors import TIMEOUT_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason, State
 from corral.bridge.ledger.jobs import Clocks
 from corral.bridge.wait_causes import Cause
-from corral.bridge.worker import controls, preflight, questions, send_event, submit, waits
+from corral.bridge.worker import controls, preflight, questions, send_event, steering, submit, waits
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.progress import Progress
 from corral.bridge.worker.questions import Verdict
@@ -66,6 +66,10 @@ async def poll_task(run: JobRun) -> None:
                 if isinstance(response, ports.Task):
                     subscription.start()
                 delay_s = _next_delay_s(run, age_s, subscription)
+                if isinstance(response, ports.Task) and not is_queued:
+                    await steering.offer_steering(run, age_s)
+                    if await steering.steer_turn(run):
+                        delay_s = min(delay_s, steering.POLL_S)
                 await run.sleep(min(delay_s, left_s) if left_s > 0 else delay_s)
 
 
@@ -253,6 +257,8 @@ async def wait_for_input(run: JobRun) -> None:
     if waits.is_disconnected(run):
         await waits.release_job(run)
     delay_s = domain.poll_delay_s((await read_timeouts(run)).input_s - left_s, run.rng)
+    if await steering.steer_turn(run):
+        delay_s = steering.POLL_S
     await run.lease.release(min(max(delay_s, INPUT_POLL_MIN_S), left_s))
     raise Released
 

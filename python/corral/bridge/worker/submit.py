@@ -13,9 +13,18 @@ from corral.bridge.domain import ControlKind, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
 from corral.bridge.ledger.lease import failure_details, owed_cancellation, start_report
+from corral.bridge.ledger.steering import Steering
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.wait_causes import Cause
-from corral.bridge.worker import blocking, budget_check, cancellations, merge, preflight, waits
+from corral.bridge.worker import (
+    blocking,
+    budget_check,
+    cancellations,
+    merge,
+    preflight,
+    steering,
+    waits,
+)
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
 from corral.bridge.worker.timeouts import choose_timeouts, read_timeouts
 from corral.bridge.worker.usage_limits import explain_reset
@@ -35,6 +44,8 @@ _CONTEXT_REFUSALS: Final = frozenset(
 
 async def submit_job(run: JobRun) -> None:
     """Handle `pending` and `a2a_prepared`: send the message, or recover an open call."""
+    if run.job.steering in (Steering.WANTED, Steering.SENT):
+        await steering.settle_leftover(run)
     if run.job.call_open:
         await _recover_call(run, "recovered")
     else:

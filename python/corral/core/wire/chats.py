@@ -25,6 +25,7 @@ class Chat:
     retry: bool = False  # an earlier attempt at the message may have done part of its work
     lineage: str = ""
     one_off: bool = False  # no later request will continue the conversation
+    steer: bool = False  # the message is for its sender's running turn; see `steering`
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -39,7 +40,7 @@ def from_json(value: object) -> Chat:
     """Read a parsed object. Unknown keys and invalid values are ignored."""
     if not isinstance(value, dict):
         return Chat()
-    names = ("group", "admin", "unprompted", "retry", "one_off")
+    names = ("group", "admin", "unprompted", "retry", "one_off", "steer")
     flags = {name: value.get(name) is True for name in names}
     return Chat(_read_id(value.get("place")), lineage=_read_id(value.get("lineage")), **flags)
 

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from corral.core.errors import UsageError
+from corral.core.wire.steering import STEER_ID
 from corral.cowboy.crashpoints import RECEIVED
 from corral.cowboy.domain import (
     REPORT_KEY,
@@ -154,6 +155,8 @@ class Intake:
             machine.apply_cancel_entry(turn, self._find_cancel_target(parsed.cancels, turn, lookup))
         elif turn.content is None:
             self._finish_empty_turn(turn)
+        elif parsed.approval == STEER_ID and not machine.asks_permission:
+            machine.queue_reply(turn, State.DONE, Outcome.NOT_STEERED)
         elif machine.echoes:
             machine.reply_with_echo(turn)
         elif turn.approval is not None:

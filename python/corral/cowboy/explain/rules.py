@@ -188,6 +188,7 @@ _WORDS: Final[Mapping[str, str]] = {
     "reply_blank": "the agent finished without a reply; the sender was notified",
     "limit_exceeded": "the agent exceeded its memory or task limit; the sender was notified",
     "agent_error": "the agent reported an error; the sender was notified",
+    "not_steered": "no running turn could take it, so nothing ran",
     "approval_expired": "it answered a permission request that was closed, so nothing ran",
     "audio_not_understood": "its audio could not be transcribed, so the agent did not run",
     "background_stopped": "it is a notice that the agent's background work was stopped",
@@ -243,6 +244,7 @@ def _explain_ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
 _AFTERWARDS: Final = {
     "outbox_refused": "fix the outbox, then forward the dead letter's reply to its sender",
     "start_failed": "fix the agent's command, then run 'cowboy resubmit'",
+    "not_steered": "send it as an ordinary message; the bridge does that by itself",
     "approval_expired": "ask its sender to repeat the original request",
     "audio_not_understood": "check the transcriber, or ask its sender to type the message",
     "background_stopped": "if that was too early, raise background_timeout_s or background_max",

@@ -66,6 +66,7 @@ class RunOutcome(StrEnum):
     APPROVAL_EXPIRED = "approval_expired"
     BACKGROUND_STOPPED = "background_stopped"
     AUDIO_NOT_UNDERSTOOD = "audio_not_understood"
+    NOT_STEERED = "not_steered"
 
 
 REPLY_OUTCOMES = frozenset({RunOutcome.COMPLETED, RunOutcome.INPUT_REQUIRED, RunOutcome.FAILED})

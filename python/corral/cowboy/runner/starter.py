@@ -9,11 +9,13 @@ from pathlib import Path
 from corral.core import logs
 from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
+from corral.core.wire.steering import STEER_ID
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.run import AcpRun
+from corral.cowboy.runner.acp.steering_run import SteeringRun
 from corral.cowboy.runner.acp.workspaces.provenance import Activity
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
 from corral.cowboy.runner.environment import Inheritance
@@ -43,7 +45,7 @@ RUNS_MAX = 1024
 FDS_PER_RUN = 6
 FDS_RESERVED = 64
 
-Run = ExecRun | TamqRun | EchoRun | AcpRun | VoiceRun
+Run = ExecRun | TamqRun | EchoRun | AcpRun | VoiceRun | SteeringRun
 
 _log = logs.get("cowboy.runner")
 
@@ -179,6 +181,10 @@ class Starter:
                 case TamqPlan():
                     self._store.save(record)
                     return Started(TamqRun(plan, request, on_over, on_progress), record)
+                case AcpPlan() if request.approval == STEER_ID:
+                    pool = self._pool_for(request)
+                    self._store.save(record)
+                    return Started(SteeringRun(pool, request, on_over), record)
                 case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
                     transcriber = self._transcribers.get(request.source)
                     voice = VoiceRun(transcriber, request, on_over, on_progress)

@@ -30,7 +30,7 @@ WITH marked AS (
            WHEN outcome IN ('interrupted', 'poisoned', 'reply_lost') THEN 'unknown'
            WHEN outcome IN ('cancelled', 'abandoned') THEN 'cancelled'
            WHEN outcome IN ('content_too_large', 'metadata_invalid', 'kind_unknown',
-                            'attachments_invalid', 'approval_expired',
+                            'attachments_invalid', 'approval_expired', 'not_steered',
                             'audio_not_understood') THEN 'refused'
            WHEN outcome = 'empty' THEN 'skipped'
            ELSE 'failed'

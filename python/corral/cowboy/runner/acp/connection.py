@@ -117,10 +117,14 @@ class Connection:
             text = f"{error.code} {error} {error.data or ''}"
             raise kind(outcome, self.describe_error(method, text, error.data), diagnosis) from error
 
-    async def steer(self, session_id: str, text: str) -> bool:
-        """Add a message to the running prompt. Return whether the agent has confirmed that."""
+    @property
+    def can_steer(self) -> bool:
+        return bool(as_object(as_object(self.hello.get("_meta")).get("steering")).get("supported"))
+
+    async def steer(self, session_id: str, text: str) -> bool | None:
+        """Add a message to the running prompt. Return whether the agent took it, if it says so."""
         response = {}
-        if as_object(as_object(self.hello.get("_meta")).get("steering")).get("supported"):
+        if self.can_steer:
             with contextlib.suppress(AgentError, OSError):  # includes the timeout
                 async with asyncio.timeout(STEERING_TIMEOUT_S):
                     response = await self.call(
@@ -129,7 +133,7 @@ class Connection:
                         prompt=[{"type": "text", "text": text}],
                         _meta={"steering": {"idleBehavior": "promptRequired"}},
                     )
-        return response.get("outcome") == "injected"
+        return {"injected": True, "promptRequired": False}.get(str(response.get("outcome")))
 
     def describe_error(self, method: str, text: str, data: object = None) -> str:
         return self.signs.describe(text, data, self.vendor.name) or errors.describe_failure(method)

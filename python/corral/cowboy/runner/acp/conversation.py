@@ -43,6 +43,8 @@ from corral.cowboy.vendors.registry import has_mark
 CANCEL_GRACE_S = 3.0
 COST_DELAY_MAX_S = 1.0  # for an agent that reports a cancelled prompt's cost after its response
 DENIAL_SETTLE_S = 0.1  # for the agent to read a denial before the cancel that follows it
+STEERING_RECORD = "steering"
+CORRECTION_LOST = "The work was interrupted, so your correction may not have reached the agent."
 
 
 class Conversation:
@@ -126,8 +128,17 @@ class Conversation:
             transcript.add_paragraph(f"{earlier}\n\n---")
         if not (request.resumed or (previous.is_uncollected and previous.asker == request.sender)):
             self.schedules.discard()
-        self.current = Prompt(transcript, request.sender, request.origin)
+        channel = self.workplace.channel
+        if request.resumed and channel.read_record(STEERING_RECORD).get("turn") == request.turn:
+            transcript.note(CORRECTION_LOST)
+        self.current = Prompt(transcript, request.sender, request.origin, turn=request.turn)
         self.current.task = report_errors(asyncio.create_task(self._run_prompt(request, room)))
+
+    def record_steering(self) -> None:
+        """Remember that the prompt gets a correction, which a repeat of its turn would lack."""
+        record = {"turn": self.current.turn}
+        self.workplace.channel.write_record(STEERING_RECORD, record, flush=True)
+        self.current.is_steered = True
 
     def open_question(
         self,
@@ -362,6 +373,9 @@ class Conversation:
         while True:
             prompt.own_cycle = "possible" if self.late.enabled else "none"
             stop_reason = await self.session.send_prompt(prompt, request, text)
+            if prompt.is_steered and stop_reason == "cancelled":
+                prompt.transcript.note(CORRECTION_LOST)
+            prompt.is_steered = False
             if prompt.follow_up is None:
                 crashpoint(crashpoints.PROMPT_ENDED)
                 return stop_reason

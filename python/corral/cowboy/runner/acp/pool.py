@@ -99,6 +99,9 @@ class Pool:
             if conversation.connection.process
         }
 
+    def find_conversation(self, session: str) -> Conversation | None:
+        return self._open.get(session)
+
     def refusal(self, request: PrepareRequest) -> str | None:
         """Return the refusal if the channel is occupied or no process can be freed, else None."""
         if self._is_stale_answer(request):

@@ -48,6 +48,8 @@ class Prompt:
     last_chunk: dict[str, Any] = field(default_factory=dict)
     # An agent may finish a cycle of its own before it starts on the prompt.
     own_cycle: Literal["possible", "ended", "none"] = "none"
+    turn: str = ""  # the one that sent it
+    is_steered: bool = False  # it was sent a correction
 
     @property
     def is_running(self) -> bool:

@@ -1,0 +1,155 @@
+"""Hand queued messages to a running turn, at most once each.
+
+The running job's worker sends them between its polls, so they need no worker of their own.
+"""
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, NoReturn
+
+from corral.bridge import crashpoints, keywords, ports
+from corral.bridge.a2a import content
+from corral.bridge.domain import State
+from corral.bridge.ledger import audit, steering
+from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.steering import SQL, Steering
+from corral.bridge.worker.chats import describe_chat
+from corral.bridge.worker.context import JobRun, Released
+from corral.core.crashpoints import crashpoint
+from corral.core.wire.waits import NOT_STARTED_OUTCOME
+
+POLL_S: Final = 0.5
+LAST_POLLS_MAX: Final = 30  # once the running job has ended
+OFFER_AFTER_S: Final = 2.0  # a quicker turn costs no commit
+_NOT_RUN: Final = (NOT_STARTED_OUTCOME, "approval_expired", "start_failed", "payload_lost")
+
+
+async def offer_steering(run: JobRun, age_s: float) -> None:
+    """Enable the hint about `!now`. Only an ACP agent's card has an approval timeout."""
+    if run.job.steerable or age_s < OFFER_AFTER_S or not run.job.has_event:
+        return
+    card = await run.agents.card(run.job.ghost)
+    if isinstance(card, ports.Card) and card.steering and card.approval_timeout_s:
+        await run.lease.mark_steerable()
+
+
+async def steer_turn(run: JobRun) -> bool:
+    """Advance the running job's corrections in order. Return whether one is still open."""
+    for job in await run.lease.read_corrections():
+        if not await _advance(run, job):
+            return True
+    return False
+
+
+async def settle_leftover(run: JobRun) -> NoReturn:
+    """Settle a claimed job whose turn has ended first. That ends it, or queues it again."""
+    for _ in range(LAST_POLLS_MAX):
+        if await _advance(run, run.job):
+            raise Released
+        await asyncio.sleep(POLL_S)
+    await _settle(run, run.job, Steering.UNKNOWN, steering.UNKNOWN)
+    raise Released
+
+
+async def _advance(run: JobRun, job: Job) -> bool:
+    """Make one request for the job, and return whether it is settled."""
+    if job.steering_task_id:
+        return await _record(run, job, await run.agents.get(job.ghost, job.steering_task_id))
+    card = await run.agents.card(job.ghost)
+    facts = await _fetch_row(run, "read_facts", job.job_id)
+    if job.steering == Steering.SENT:
+        return await _recover(run, job, card, facts)
+    if not (isinstance(card, ports.Card) and card.steering and _may_send(run, job, facts)):
+        return await _settle(run, job, Steering.DECLINED, steering.DECLINED)
+    row = await _fetch_row(run, "prepare", job.job_id, job.generation)
+    if row is None:  # it was edited or withdrawn meanwhile
+        return False
+    crashpoint(crashpoints.STEERING_PREPARED)
+    job = Job.of(row)
+    response = await _send(run, job)
+    if isinstance(response, ports.NotSent | ports.Refused | ports.AuthFailed):
+        return await _settle(run, job, Steering.DECLINED, steering.DECLINED)
+    return await _record(run, job, response)
+
+
+def _may_send(run: JobRun, job: Job, facts: Any) -> bool:
+    """A job that fails a check here gets its refusal when it leaves the queue."""
+    if job.steers != run.job.job_id or job.aside_to or job.attachments:
+        return False
+    if not _is_still_wanted(run, job, facts):
+        return False
+    if keywords.is_instant_command(job.prompt or ""):
+        return not facts["follows_command"]  # the earlier one could undo it
+    return run.job.state is State.AWAITING_TASK
+
+
+def _is_still_wanted(run: JobRun, job: Job, facts: Any) -> bool:
+    access = run.homeserver.access
+    if access and access.access_refusal(job.sender, job.room_id, job.ghost):
+        return False
+    is_too_old = 0 < run.homeserver.rules.message_age_max_s < facts["age_s"]
+    return not (is_too_old or facts["is_stopped"] or job.canceled_by)
+
+
+async def _recover(run: JobRun, job: Job, card: ports.CardResult, facts: Any) -> bool:
+    """Resend a possibly sent message to an idempotent agent. Otherwise its outcome is unknown."""
+    if not isinstance(card, ports.Card):
+        return False
+    is_idempotent = run.agent_policy is not None and run.agent_policy.trusts_idempotency(card)
+    is_remembered = is_idempotent and facts["age_s"] < (card.idempotent_for_s or 0)
+    if is_remembered and card.steering and _is_still_wanted(run, job, facts):
+        return await _record(run, job, await _send(run, job))
+    return await _settle(run, job, Steering.UNKNOWN, steering.UNKNOWN)
+
+
+async def _send(run: JobRun, job: Job) -> ports.SendResult:
+    submission = ports.Submission(
+        agent=job.ghost,
+        message_id=job.message_id,
+        context_id=job.context_id,
+        task_id=None,
+        text=job.prompt or "",
+        user=job.sender,
+        traceparent=job.traceparent,
+        chat=replace(await describe_chat(job, run.homeserver), steer=True),
+    )
+    audit.log_call(job, "steer", job.message_id)
+    response = await run.agents.send(submission)
+    crashpoint(crashpoints.STEERING_CALLED)
+    return response
+
+
+async def _record(run: JobRun, job: Job, response: ports.SendResult | ports.GetResult) -> bool:
+    if isinstance(response, ports.TaskGone | ports.Refused | ports.Reply):
+        return await _settle(run, job, Steering.UNKNOWN, steering.UNKNOWN)
+    if not isinstance(response, ports.Task):
+        return False
+    view = response.view
+    if view.state in ports.TASK_ENDED:
+        return await _settle(run, job, *await _judge_result(run, job, view))
+    if job.steering_task_id is None:
+        await _fetch_row(run, "task_known", job.job_id, job.generation, view.task_id)
+    return False
+
+
+async def _judge_result(run: JobRun, job: Job, view: ports.TaskView) -> tuple[Steering, str]:
+    if view.state is ports.TaskState.REJECTED or view.notice in _NOT_RUN:
+        return Steering.DECLINED, steering.DECLINED
+    if view.state is not ports.TaskState.COMPLETED:
+        return Steering.UNKNOWN, steering.UNKNOWN
+    if keywords.is_instant_command(job.prompt or ""):
+        return Steering.ACCEPTED, content.compose_reply(view.text, view.artifacts)[0]
+    if (await _fetch_row(run, "read_facts", job.job_id))["is_stopped"]:
+        return Steering.UNKNOWN, steering.STOPPED
+    return Steering.ACCEPTED, steering.ACCEPTED
+
+
+async def _settle(run: JobRun, job: Job, outcome: Steering, text: str) -> bool:
+    await run.lease.read_with(partial(steering.settle_job, job, outcome, text))
+    crashpoint(crashpoints.STEERING_SETTLED)
+    return True
+
+
+async def _fetch_row(run: JobRun, name: str, *values: object) -> Any:
+    return await run.lease.read_with(lambda connection: connection.fetchrow(SQL[name], *values))
