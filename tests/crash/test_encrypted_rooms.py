@@ -87,7 +87,9 @@ async def test_a_timed_retry_runs_once_after_a_kill(stack, alice, room, point):
     text = f"fail {secret_text()}"
     await only_reply(stack, alice, room, await alice.say(room, text))
     command = await say_with_new_key(alice, room, "!retry in 3 days")
-    assert "will run again" in await only_reply(stack, alice, room, command)
+    confirmation = await only_reply(stack, alice, room, command)
+    assert "will run again" in confirmation
+    assert text[:40] in confirmation
     async with stack.killed_at(point):
         due = "UPDATE bridge_schedules SET next_at = now(), wake_at = now() WHERE event_id = $1"
         await stack.value(due, command)

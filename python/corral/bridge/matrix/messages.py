@@ -122,7 +122,7 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     ),
     Reason.NOT_APPROVED: (
         "The agent did not get this message: you wrote it during an approval, and that work was "
-        "not approved or did not finish. Send !retry to pass it on."
+        "not approved or did not finish. To pass it on, reply to this notice with !retry."
     ),
     Reason.ASKER_GONE: (
         "The person who could answer is not in this room, or may no longer use this agent. The "

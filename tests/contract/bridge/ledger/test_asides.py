@@ -27,7 +27,7 @@ async def test_an_aside_needs_a_retry_after_a_no_and_another_post_ends_the_bare_
     assert await chat.ask("yes", room=DIRECT) == "answer_unclear"
     await chat.write("no", room=DIRECT)
     assert await chat.outcome(aside) == "not_approved"
-    assert chat.find_posts("Send !retry to pass it on.", DIRECT)
+    assert chat.find_posts("To pass it on, reply to this notice with !retry.", DIRECT)
     assert chat.prompts == ["ask x", "no"]
     await chat.ask("!retry", room=DIRECT)
     assert chat.prompts[2:] == ["reply ship it"]
