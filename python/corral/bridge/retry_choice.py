@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Final
 
 from corral.bridge.domain import Reason
-from corral.core.wire.usage_limits import find_reset
+from corral.core.wire.usage_limits import find_reset_ms
 
 _NO_REQUESTS: Final = (
     Reason.ANSWER_NOT_DELIVERED,
@@ -38,6 +38,7 @@ class PastJob:
     withdrawn_by: str | None
     is_replied_to: bool  # the command replies to one of its messages or notices
     is_in_view: bool  # it is in the command's thread, if that has one
+    resets_at_ms: int | None = None  # None: an older release stored only `cause`
 
     @property
     def is_request(self) -> bool:
@@ -46,7 +47,8 @@ class PastJob:
     @property
     def failure(self) -> tuple[object, ...]:
         """Equal for jobs that failed for the same cause."""
-        return self.reason, find_reset(self.cause or "") or self.cause
+        reset = find_reset_ms(self.cause or "") if self.resets_at_ms is None else self.resets_at_ms
+        return self.reason, reset or self.cause
 
 
 Group = list[PastJob]  # a request, and the follow-ups that go with it

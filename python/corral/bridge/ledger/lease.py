@@ -23,6 +23,7 @@ from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import LOCKING, RELEASING, SQL, Change, Clocks, Control, Job
 from corral.bridge.ports import TaskView
 from corral.core.backoff import Backoff
+from corral.core.wire.status_facts import Failure
 
 T = TypeVar("T")
 Write = Callable[[Connection], Awaitable[None]]  # gets a connection with an open transaction
@@ -41,9 +42,9 @@ def failure_details(cause: str | None, *, retryable: bool, is_early: bool = Fals
     return "explain_failure", cause, retryable, is_early
 
 
-def start_report(*, nothing_ran: bool) -> Change:
-    """The transition that records whether a failed run started, for a commit with its result."""
-    return "report_start", nothing_ran
+def failure_facts(failure: Failure) -> Change:
+    """The transition that records the facts of a run's notice, for a commit with its result."""
+    return "failure_facts", failure.nothing_ran, failure.resets_at_ms
 
 
 def owed_cancellation() -> Change:

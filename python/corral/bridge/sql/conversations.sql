@@ -75,7 +75,7 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
 WITH notices AS MATERIALIZED (
     SELECT * FROM bridge_room_notices WHERE room_id = $2 AND (kind = 'new' OR event_id IN ($4, $5))
 )
-SELECT d.job_id, d.reason, d.cause, d.created_at, d.is_command, d.separate, d.withdrawn_by,
+SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.is_command, d.separate, d.withdrawn_by,
        coalesce(d.reply_pending_at, d.terminal_at) AS ended_at,
        ARRAY[d.ghost, d.room_id, d.thread_root, split_part(d.context_key, E'\n', 1),
              (SELECT count(*)::text FROM notices AS n

@@ -213,9 +213,9 @@ UPDATE bridge_delegations SET generation = generation + 1, cause = $4, retryable
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 
--- name: report_start
+-- name: failure_facts
 -- Precedes `result`.
-UPDATE bridge_delegations SET generation = generation + 1, nothing_ran = $4
+UPDATE bridge_delegations SET generation = generation + 1, nothing_ran = $4, resets_at_ms = $5
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 

@@ -12,7 +12,7 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
-from corral.bridge.ledger.lease import failure_details, owed_cancellation, start_report
+from corral.bridge.ledger.lease import failure_details, failure_facts, owed_cancellation
 from corral.bridge.ledger.steering import Steering
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.wait_causes import Cause
@@ -279,7 +279,7 @@ async def finish_if_done(
         reason = Reason.RUN_FAILED
         failure = content.read_failure(view)
         text = await explain_reset(run, text, failure.resets_at_ms)
-        together = [*together, start_report(nothing_ran=failure.nothing_ran)]
+        together = [*together, failure_facts(failure)]
     if reason in {Reason.TASK_FAILED, Reason.RUN_FAILED}:
         together = [*together, _explain_failure(view)]
     if text and reason is Reason.TASK_REJECTED:
