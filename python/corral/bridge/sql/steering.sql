@@ -143,7 +143,7 @@ SELECT EXISTS (SELECT FROM bridge_delegations
   FROM bridge_delegations AS d WHERE job_id = $1;
 
 -- name: offer
--- Give the hint $1 to the first message that queues behind its sender's turn, and has no other.
+-- Give the hint $1 to the first message that queues behind its sender's turn.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root, body)
 SELECT 'offer-' || turn.job_id, 'steering', d.room_id, d.ghost, d.sender, d.event_id, d.thread_root, $1
   FROM bridge_delegations AS turn
@@ -155,6 +155,5 @@ SELECT 'offer-' || turn.job_id, 'steering', d.room_id, d.ghost, d.sender, d.even
    AND d.state = 'pending' AND d.origin = 'message' AND d.prompt !~ '^[!/]'
    AND num_nonnulls(d.steering, d.aside_to, d.attachments, d.moved_to) = 0
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'offer-' || turn.job_id)
-   AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE reply_to = d.event_id AND kind <> 'waiting')
  ORDER BY d.seq
 ON CONFLICT DO NOTHING;
