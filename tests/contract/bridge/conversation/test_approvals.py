@@ -60,7 +60,7 @@ async def test_only_an_answer_that_points_at_the_question_approves(bridge, alice
 async def test_a_yes_needs_a_mention_once_somebody_else_has_written(bridge, alice, bob, group):
     question = await ask_approval(bridge, alice, group)
     assert f"Only `{alice.user_id}` can answer." in question["content"]["body"]
-    root = question["event_id"]
+    root = question["content"]["m.relates_to"]["m.in_reply_to"]["event_id"]
     await bob.say(group, "lunch?", thread=root)
     await sees_reply(alice, group, await alice.say(group, "yes", thread=root), HINT)
     await bridge.settled(await alice.say(group, "@echo yep", thread=root))
