@@ -184,7 +184,7 @@ async def test_an_edited_command_gets_a_notice_and_does_nothing(
     bridge, alice, group, command, edited
 ):
     await keep_busy(alice, group)
-    await alice.say(group, "@echo slow 999 second")
+    await alice.say(group, "@echo slow 999 second", **{"corral.separate": True})
     await bridge.admitted(sent := await alice.say(group, command))
     last = await alice.say(group, **edit(sent, body=edited))
     await alice.sees(group, ECHO, "a new message.")
