@@ -114,7 +114,8 @@ class Member(NioPerson):
         async with self.raw() as raw:
             events = [one for one in await raw.history(room) if one["sender"] == GHOST]
         assert SECRET not in str(events)
-        assert {one["type"] for one in events} <= {"m.room.encrypted", "m.room.redaction"}
+        kinds = {one["type"] for one in events}
+        assert kinds <= {"m.room.encrypted", "m.room.redaction", "m.reaction"}
         return [one for one in events if "ciphertext" in one["content"]]
 
     def can_decrypt(self, event):

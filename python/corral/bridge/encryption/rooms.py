@@ -50,6 +50,9 @@ class EncryptingRooms(MatrixRooms):
         asked: tuple[str, str] | None = None,
     ) -> PostResult:
         """A retry is encrypted afresh. The transaction id still makes it one event."""
+        if event_type == "m.reaction":
+            # Its relation is readable anyway. Encrypted, its removal shows as a deleted message.
+            return await super().send(ghost, room_id, txn_id, event_type, content)
 
         async def encrypt(keys: Ghost) -> tuple[str, Content]:
             if not await keys.rooms.is_encrypted(room_id):

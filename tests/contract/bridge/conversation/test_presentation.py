@@ -71,6 +71,8 @@ async def test_typing_receipt_waiting_sign_and_status(bridge, alice, direct):
     assert "queued" in waiting
     bridge.finish()
     await alice.until(lambda: sign["event_id"] in str(events("m.room.redaction")), "its removal")
+    removed = ok(await alice.client.room_get_event(direct, sign["event_id"])).event.source
+    assert removed["type"] == "m.reaction"  # clients show any other type as a deleted message
     await alice.until(lambda: not room.typing_users, "the end of typing")
 
 
