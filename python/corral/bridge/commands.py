@@ -38,8 +38,12 @@ _TEXTS: Final[Mapping[str, str]] = {
     ),
     NoticeKind.NOTHING_TO_CANCEL: "You have no open request to cancel here.",
     NoticeKind.HOW_TO_STOP: "This has not stopped your earlier request. To stop it, send `!stop`.",
+    NoticeKind.HOW_TO_ANSWER: (
+        "If that was meant for {name}, reply to the question itself, not to this notice. "
+        "It was not taken as an answer."
+    ),
     NoticeKind.WITHDRAWN: (
-        "I also withdrew your waiting messages. To send them after all, reply to this notice with "
+        "I withdrew your waiting messages. To send them after all, reply to this notice with "
         "`!retry`, or write them again."
     ),
     NoticeKind.RETRY: "This retry repeats:",

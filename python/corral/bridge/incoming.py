@@ -194,6 +194,7 @@ class NoticeKind(StrEnum):
     RETRY_UNCLEAR = "retry_unclear"
     WITHDRAWN = "withdrawn"
     HOW_TO_STOP = "how_to_stop"
+    HOW_TO_ANSWER = "how_to_answer"
     HELP = "help"
     AGENTS = "agents"
     STATUS = "status"

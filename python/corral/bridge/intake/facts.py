@@ -99,6 +99,8 @@ class Batch:
             return True
         if facts.mentioned is not None:
             return False
+        if keywords.is_decision(text) and not find_direct_partner(facts.room, facts.event):
+            return True
         may_follow = self.rules.merge_messages and quotes.extract_attachments(message.content)
         return bool(message.reply_to or message.thread_root or facts.room.bridged or may_follow)
 

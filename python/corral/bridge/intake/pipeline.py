@@ -13,7 +13,7 @@
 from dataclasses import replace
 from typing import Any, Final
 
-from corral.bridge import commands, keywords, stop_phrases
+from corral.bridge import commands, ids, keywords, stop_phrases
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     ANSWERED_BY,
@@ -42,7 +42,22 @@ async def resolve_message(batch: Batch, facts: Facts) -> list[Classified]:
         results += await _resolve_for(batch, facts, recipients.aim_correction(facts, recipient))
     if facts.links and stop_phrases.may_mean_stop(facts.text):
         results += _explain_stopping(batch, facts, results)
-    return results
+    return results or _explain_answering(batch, facts)
+
+
+def _explain_answering(batch: Batch, facts: Facts) -> list[Classified]:
+    """Return the hint for an asker's yes or no that addresses nobody, once for each question."""
+    message = facts.message
+    if message.reply_to or message.thread_root:
+        return []
+    for link in facts.open_requests:
+        is_in_room = link.event_id == link.request
+        if not (link.asking and is_in_room and keywords.is_decision(facts.text)):
+            continue
+        if hint := _make_hint(batch, facts, link.ghost, NoticeKind.HOW_TO_ANSWER):
+            question = f"{link.job_id} {link.input_generation}"
+            return [replace(hint, notice_id=ids.room_notice(hint.kind, question, link.ghost))]
+    return []
 
 
 def _explain_stopping(batch: Batch, facts: Facts, results: list[Classified]) -> list[RoomNotice]:
@@ -62,11 +77,18 @@ def _explain_stopping(batch: Batch, facts: Facts, results: list[Classified]) -> 
     ):
         return []  # people are talking to each other
     for ghost in sorted(working):
-        source = message.to(ghost, "")
-        refusal = access.find_refusal(facts, ghost, batch.policy, batch.rules)
-        if not refusal and batch.policy.judge_mention(source, batch.now_s) is source:
-            return [RoomNotice.in_reply(NoticeKind.HOW_TO_STOP, source)]
+        if hint := _make_hint(batch, facts, ghost, NoticeKind.HOW_TO_STOP):
+            return [hint]
     return []
+
+
+def _make_hint(batch: Batch, facts: Facts, ghost: str, kind: NoticeKind) -> RoomNotice | None:
+    """Return a hint in reply to the message, if its sender may use the agent now."""
+    source = facts.message.to(ghost, "")
+    refusal = access.find_refusal(facts, ghost, batch.policy, batch.rules)
+    if refusal or batch.policy.judge_mention(source, batch.now_s) is not source:
+        return None
+    return RoomNotice.in_reply(kind, source)
 
 
 async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list[Classified]:

@@ -26,6 +26,7 @@ _HINT_KINDS: Final = (
     NoticeKind.ASIDE,
     NoticeKind.BEHIND_QUESTION,
     NoticeKind.DELAYED,
+    NoticeKind.HOW_TO_ANSWER,
     NoticeKind.NOW,
     NoticeKind.STEERING,
     NoticeKind.REACTION_UNENCRYPTED,

@@ -7,7 +7,7 @@ from corral.bridge.matrix.messages import AUTOMATED, NOTICES, PLACEHOLDER
 from corral.bridge.worker import progress
 from corral.bridge.worker import reply as results
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
-from tests.contract.bridge.ledger.kit import ALICE, ROOM
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import in_thread, reply
 
 pytestmark = pytest.mark.suite("ci")
@@ -128,3 +128,19 @@ async def test_status_uses_the_name_that_people_see(chat, name, shown):
     await chat.write("!status", room=DIRECT)
     status = await chat.wait_for_post("Open requests", DIRECT)
     assert f"1. {shown} for `{ALICE}`" in status["content"]["body"]
+
+
+async def test_a_bare_yes_in_a_group_approves_nothing_and_gets_one_hint(chat):
+    await chat.start()
+    asked = await chat.write("@scout ask x")
+    question = await chat.wait_for_question()
+    await chat.write("yes", **reply(await chat.write("no", BOB)))
+    bare = await chat.write("Yes!")
+    await chat.write("yes")
+    await chat.write("!status")
+    await chat.wait_for_post("Open requests")
+    [hint] = chat.find_posts("reply to the question itself")
+    assert hint["content"]["m.relates_to"]["m.in_reply_to"]["event_id"] == bare
+    await chat.write("no", **reply(question))
+    assert await chat.outcome(asked) == "answered"
+    assert chat.prompts == ["ask x", "no"]

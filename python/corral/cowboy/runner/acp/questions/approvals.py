@@ -24,7 +24,9 @@ ALWAYS_REACH = (
     "its conversations, in other rooms too."
 )
 PLAN_ABOVE = "The plan is above."
-EVERY_TIME_WARNING = f"With **yes {EVERY_TIME}**, the files that it runs may change meanwhile."
+EVERY_TIME_WARNING = (
+    f"**yes {EVERY_TIME}** also allows repeats; the files that it runs may change meanwhile."
+)
 EVERY_TIME_OFFER = (
     f"**yes {EVERY_TIME}** allows exactly this command, in this directory, until this request "
     "ends. The files that it runs may change meanwhile."
