@@ -131,7 +131,9 @@ def violations(
         errors.append("jobs and mentions differ")
     for row in rows:
         text = by_event[row["event_id"]].text if row["event_id"] in by_event else ""
-        errors += _check_outcome(row, text, canceled=row["event_id"] in cancelled)
+        # Cancelling a thread's root also cancels the requests in that thread.
+        is_named = row["event_id"] in cancelled or row["thread_root"] in cancelled
+        errors += _check_outcome(row, text, canceled=is_named)
         if row["event_id"] in cancelled:
             errors += _check_cancel(row, text, world, controls)
     return errors + _check_order(world, rows) + _check_replies(world, rows, by_event)

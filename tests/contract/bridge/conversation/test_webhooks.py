@@ -13,6 +13,7 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port
+from corral.local.servers.wait import until_true
 from corral.local.stack.gateway import responds
 from corral.local.stack.topology import passable_base
 from tests.contract.bridge.conversation.deployment import ECHO
@@ -249,4 +250,5 @@ async def test_an_unusable_secret_stops_only_its_hook_until_it_is_there(
             assert (got.status, await got.json()) == (503, {"result": "secret_unusable"})
         late.write_text(SECRET)
         assert await post(bridge, f"{url}/late", body) == "accepted"
+        await until_true(lambda: len(bridge.received) == 2, TIMEOUT_S, "both deliveries")
         await alice.sees(direct, ECHO, tmp_path.name)
