@@ -21,6 +21,22 @@ from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 
 PROCESSES = (REDIS, RUNNER, DAEMON)
 NOW_HELP = "interrupt running turns, instead of waiting up to five minutes for them"
+DESCRIPTION = """\
+Run a local deployment {when}.
+Its data is kept for the next start.
+
+examples:
+  Any command that reads standard input, on a local Matrix server:
+    %(prog)s --bridge -- rev
+
+  A model in Ollama:
+    %(prog)s --bridge --model llama3.2 \\
+      --model-url http://127.0.0.1:11434
+
+  Claude Code in a sandbox, with a Matrix account that your phone can reach:
+    %(prog)s --preset claude --env ANTHROPIC_API_KEY \\
+      --sandbox --account @bot:example.org --allow @me:example.org
+"""
 
 
 def parse(
@@ -151,13 +167,21 @@ def _parse_schedule(text: str) -> tuple[str, dict[str, str]]:
     return name, {"when": value.removesuffix(prompt).strip(), "prompt": prompt}
 
 
+class _ExampleFormatter(argparse.HelpFormatter):
+    """Keeps the layout of a description that has several lines, and wraps the others."""
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        return text if "\n" in text else super()._fill_text(text, width, indent)
+
+
 def _parser(command_name: str) -> argparse.ArgumentParser:
     when = "now and at boot, with systemd" if command_name == "service install" else "until Ctrl-C"
     parser = argparse.ArgumentParser(
         prog=f"{hints.program()} {command_name}",
         usage="%(prog)s [--bridge | --account USER | --agents-only] [OPTION…] "
         "[PROCESS…] [-- COMMAND…]",
-        description=f"Run a local deployment {when}. Its data is kept for the next start.",
+        description=DESCRIPTION.format(when=when),
+        formatter_class=_ExampleFormatter,
         allow_abbrev=False,
     )
     add = parser.add_argument

@@ -24,12 +24,34 @@ WATCH_S: Final = 2.0
 UP: Final = (Path(".corral") / "up", Path(".corral") / "bridge")  # where 0.1 and 0.2 kept them
 STOPPED: Final = "deployment"  # the check that fails if a `corral up` does not run
 COLOURS: Final = {"ok": "green", "warn": "yellow", "bad": "red"}
+HELP_SECTIONS: Final = {
+    "Run an agent": ("up", "say", "service", "sandbox", "clones", "demo"),
+    "Find a problem": ("status", "doctor", "logs", "messages", "trace", "console"),
+    "Maintain": ("backup", "restore", "dismiss", "check-host"),
+}
+HELP_EPILOG: Final = """\
+`corral COMMAND --help` describes a command. Commands use this directory's deployment or the
+installed service; --dir selects another. On a NixOS host, run them as root.
+
+To inspect services that you started yourself, set COWBOY_CONFIG_DIR, TAMQ_SOCKET, BRIDGE_CONFIG or
+GATEWAY_CONFIG."""
 
 
 class CorralGroup(ProgramGroup):
     """The program `corral`."""
 
     program: ClassVar[str] = "corral"
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by task, in the order in which a new user needs them."""
+        width = max(map(len, self.commands))
+        for title, names in HELP_SECTIONS.items():
+            rows = [
+                (name.ljust(width), self.commands[name].get_short_help_str(formatter.width))
+                for name in names
+            ]
+            with formatter.section(title):
+                formatter.write_dl(rows)
 
 
 class LocalCommand(click.Command):
@@ -64,14 +86,18 @@ timeout_option = click.option(
 )
 
 
-@click.group(cls=CorralGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=CorralGroup, epilog=HELP_EPILOG, context_settings={"help_option_names": ["-h", "--help"]}
+)
 @click.version_option(__version__, prog_name="corral")
 def cli() -> None:
-    """Carry messages to AI agents and replies back.
+    """Put your AI agents in Matrix chats, and lose no message.
 
-    status, doctor, messages, trace and console inspect the services named by COWBOY_CONFIG_DIR,
-    TAMQ_SOCKET, BRIDGE_CONFIG or GATEWAY_CONFIG. Without these they use a `corral up` in the
-    current directory or the user's service, or else the NixOS host's services (as root).
+    \b
+    Try it:
+      corral up --bridge -- rev   Run a chat server, with `rev` as the agent.
+      corral say stressed         In a second shell: prints "reply: desserts".
+      corral up --help            See how to run a coding agent or a model.
     """
 
 
