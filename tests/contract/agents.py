@@ -29,10 +29,10 @@ def house_with(runner, arms=None, **settings):
 
 def confine_runner(house, home, **paths):
     """Give the runner a sandbox, before it starts."""
-    plan = SandboxPlan(home=home, user_home=Path.home(), **paths)
+    plan = SandboxPlan(home=Path(home), user_home=Path.home(), **paths)
     service = house.deployment.supervisor.services[RUNNER]
     plain = service.command
-    service.command = lambda start: [*plain(start), f"--sandbox={plan.model_dump_json()}"]
+    service.command = lambda start: [*plain(start), f"--sandbox={plan.format_json()}"]
 
 
 async def replace_runner(house, runner):

@@ -24,7 +24,12 @@ from corral.local.stack.topology import base_environment
 from tests.harness import armed
 
 LAUNCHER = "tests.harness.armed"
-COWBOY_MODULES = ("corral.cowboy.daemon.service", "corral.cowboy.runner.main", "corral.cowboy.main")
+COWBOY_MODULES = (
+    "corral.cowboy.daemon.service",
+    "corral.cowboy.runner.main",
+    "corral.cowboy.runner.run_kinds",
+    "corral.cowboy.main",
+)
 PROGRAMS = {
     "corral": "corral.overview.main",
     "a2a-bridge": "corral.bridge.main",

@@ -16,6 +16,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validat
 
 from corral.core.system import sockets
 from corral.cowboy import attachments
+from corral.cowboy.names import DEFAULT_PROJECT, NAME_PART, NAME_PATTERN, is_name
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
 
 FILE_NAME = "sources.json"
@@ -28,7 +29,6 @@ SOURCES_MAX = 64
 PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
 BACKGROUND_TIMEOUT_MAX_S = 604_800
 ENVIRONMENT_MAX = 128
-DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
 ARGUMENTS_MAX = 256
 ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux allows 128 KiB per string
 # TAMQ accepts 8 KiB; the rest is for the turn id and the reply instructions.
@@ -36,17 +36,10 @@ WAKE_CONTENT_MAX_BYTES = 7 * 1024
 # A session's reply travels base64-encoded in one control frame of at most 1 MiB.
 SESSION_REPLY_MAX_BYTES = 512 * 1024
 
-_NAME_PART = r"[a-z][a-z0-9-]{0,30}"
-NAME_PATTERN = f"^{_NAME_PART}$"
 # Variables that the runner sets itself cannot be configured.
 _ENVIRONMENT_PATTERN = r"^(?!CORRAL_|TRACEPARENT$)[A-Za-z_][A-Za-z0-9_]{0,127}$"
 _PROGRAM_PATTERN = r"^(/|[^/]+$)"
 _NO_NUL_PATTERN = r"^[^\u0000]*$"
-
-
-def is_name(text: str) -> bool:
-    """Whether `text` is a valid agent or source name. Names appear in ACLs, users and paths."""
-    return re.fullmatch(_NAME_PART, text) is not None
 
 
 def _name(value: str) -> str:
@@ -385,16 +378,16 @@ class SourceConfig(_Model):
 
     stream: str = Field(
         description="The inbox: `<agent>:<source>:inbox`.",
-        json_schema_extra={"pattern": f"^{_NAME_PART}:{_NAME_PART}:inbox$"},
+        json_schema_extra={"pattern": f"^{NAME_PART}:{NAME_PART}:inbox$"},
     )
     outbox: str = Field(
         description="The reply stream: `<agent>:<source>:outbox`.",
-        json_schema_extra={"pattern": f"^{_NAME_PART}:{_NAME_PART}:outbox$"},
+        json_schema_extra={"pattern": f"^{NAME_PART}:{NAME_PART}:outbox$"},
     )
     group: Literal["cowboy"] = Field(description="Consumer group of the inbox.")
     consumer: str = Field(
         description="Consumer in that group: `harness-<source>`.",
-        json_schema_extra={"pattern": f"^harness-{_NAME_PART}$"},
+        json_schema_extra={"pattern": f"^harness-{NAME_PART}$"},
     )
     reclaim_idle_ms: int = Field(
         ge=100, le=86_400_000, description="An entry pending for longer is claimed again."

@@ -134,23 +134,25 @@ def runner(
 
     logs.configure("cowboy-runner", level=log_level)
     from corral.cowboy.runner import main as service
-    from corral.cowboy.runner.configured import build_plans
     from corral.cowboy.runner.environment import Inheritance, for_runs
     from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
+    from corral.cowboy.runner.supervision.forked_call import call_in_child
 
-    settings = settings_of_host()
-    sources = settings.load_sources(agent)
-    inheritance = Inheritance(
-        given=for_runs(os.environ) if settings.runs_inherit else {},
-        env_files=[Path(file) for file in env_file],
-        required=env,
-        path_suffix=append_path,
-        directory=Path(directory) if directory else None,
-        sandbox=None if sandbox is None else Sandbox(SandboxPlan.model_validate_json(sandbox)),
-    )
-    post_socket = settings.reply_socket(agent).absolute()
-    return service.main(
-        service.RunnerOptions(
+    def read_options() -> service.RunnerOptions:
+        from corral.cowboy.runner.configured import build_plans
+
+        settings = settings_of_host()
+        sources = settings.load_sources(agent)
+        inheritance = Inheritance(
+            given=for_runs(os.environ) if settings.runs_inherit else {},
+            env_files=[Path(file) for file in env_file],
+            required=env,
+            path_suffix=append_path,
+            directory=Path(directory) if directory else None,
+            sandbox=None if sandbox is None else Sandbox(SandboxPlan.parse_json(sandbox)),
+        )
+        post_socket = settings.reply_socket(agent).absolute()
+        return service.RunnerOptions(
             agent=agent,
             plans=build_plans(sources, inheritance.variables, post_socket),
             socket=settings.runner_socket(agent),
@@ -159,7 +161,9 @@ def runner(
             channels=settings.channels_path(agent),
             inheritance=inheritance,
         )
-    )
+
+    # Only this step needs pydantic and the models, which would stay in memory.
+    return service.main(call_in_child(read_options))
 
 
 @cli.command()

@@ -1,9 +1,8 @@
 """Runner settings for well-known ACP agents. The NixOS modules read the same `presets.json`."""
 
-from importlib.resources import files
-
 from pydantic import BaseModel, ConfigDict, TypeAdapter
 
+from corral.cowboy.adapters import PRESETS_FILE, format_install_command
 from corral.cowboy.config import AcpRunner
 
 
@@ -27,11 +26,9 @@ class Preset(BaseModel):
 
     def describe_installation(self) -> str:
         """Return the command that installs the tested version, and the Node.js that it needs."""
-        command = f"npm install -g --prefix ~/.local {self.npm}@{self.version}"
-        return f"{command}  # needs Node.js {self.node_min} or newer" if self.node_min else command
+        return format_install_command(self.npm, self.version, self.node_min)
 
 
 def load() -> dict[str, Preset]:
     """Return the presets by name."""
-    text = (files("corral.cowboy") / "presets.json").read_bytes()
-    return TypeAdapter(dict[str, Preset]).validate_json(text)
+    return TypeAdapter(dict[str, Preset]).validate_json(PRESETS_FILE.read_bytes())

@@ -14,7 +14,8 @@ from corral.core.errors import ConfigError, UsageError
 from corral.core.redis import urls
 from corral.core.redis.settings import RedisSettings
 from corral.core.system import sockets
-from corral.cowboy.config import FILE_NAME, SourcesFile, is_name, load_sources
+from corral.cowboy.config import FILE_NAME, SourcesFile, load_sources
+from corral.cowboy.names import is_name
 
 # The kernel keeps 108 bytes for a Unix socket's path, its NUL included.
 SOCKET_PATH_MAX_BYTES = sockets.PATH_MAX_BYTES

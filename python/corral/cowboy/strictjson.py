@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from pydantic import BaseModel, ValidationError
+from pydantic import TypeAdapter, ValidationError
 from pydantic_core import ErrorDetails
 
 from corral.core import files
 from corral.core.errors import ConfigError
 
-ModelT = TypeVar("ModelT", bound=BaseModel)
+ModelT = TypeVar("ModelT")
 KeyPath = tuple[str, ...]
 
 _PLAIN_KEY = re.compile(r"[!-~]+\Z")
@@ -73,17 +73,18 @@ def read_text(path: Path, *, max_bytes: int) -> str:
 
 
 def parse(model: type[ModelT], text: str, *, unions: Collection[KeyPath] = ()) -> ModelT:
-    """Validate JSON text. Raises RefusedError with all problems.
+    """Validate JSON text as a model or a dataclass. Raises RefusedError with all problems.
 
     `unions` are the paths ("*" for any key) of tagged unions. The tag appears in the validator's
     error locations, but is not a key of the file.
     """
     _refuse_loose_json(text)
+    adapter = TypeAdapter(model)
     try:
-        return model.model_validate_json(text)
+        return adapter.validate_json(text)
     except ValidationError as error:
         details = error.errors(include_url=False, include_input=False)
-        known = _keys_of(model.model_json_schema())
+        known = _keys_of(adapter.json_schema())
         problems = [_problem(detail, unions, known) for detail in details]
     raise RefusedError(problems)
 

@@ -8,6 +8,7 @@ from click.shell_completion import CompletionItem
 
 from corral.core.cli import EXIT_UNHEALTHY, Output, ProgramGroup, json_option
 from corral.core.errors import CorralError, UsageError
+from corral.cowboy.names import is_name
 
 __all__ = ["EXIT_UNHEALTHY", "EntryGroup", "Output", "json_option"]
 
@@ -30,8 +31,6 @@ def agent_argument(*, required: bool = True) -> Callable[[CommandT], CommandT]:
     """Add the validated AGENT argument, with completion from this host's agents."""
 
     def checked(context: click.Context, _: click.Parameter, value: str | None) -> str | None:
-        from corral.cowboy.config import is_name
-
         if value is not None and not is_name(value):
             raise click.BadParameter(f"{value!r} is not the name of an agent", context)
         return value

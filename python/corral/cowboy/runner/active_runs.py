@@ -6,6 +6,7 @@ later attempt.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from corral.core import logs
 from corral.core.clock import mono_s
@@ -28,8 +29,11 @@ from corral.cowboy.runner.protocol import (
     RunResult,
     RunState,
 )
-from corral.cowboy.runner.starter import RefusedError, Run, Started, Starter, source_of
+from corral.cowboy.runner.starter import RefusedError, Started, Starter, source_of
 from corral.cowboy.runner.supervision.store import RecordPhase, RecordStore, RunRecord
+
+if TYPE_CHECKING:
+    from corral.cowboy.runner.run_kinds import Run
 
 PREPARE_RECEIVED = register("runner.prepare.received", "a prepare arrived, nothing was forked")
 PREPARED_RECORDED = register("runner.prepared.recorded", "the child waits, its record is written")
@@ -53,7 +57,7 @@ _log = logs.get("cowboy.runner")
 class _Entry:
     attempt: int
     source: str
-    run: Run
+    run: "Run"
     record: RunRecord
     since_s: float
 

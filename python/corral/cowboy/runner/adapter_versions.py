@@ -14,15 +14,13 @@ from corral.core import files
 from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.text import storable
-from corral.cowboy import presets
+from corral.cowboy.adapters import Adapter, format_install_command, load_adapters
 from corral.cowboy.runner.sandbox.confinement import Sandbox
 
 NODE_TIMEOUT_S: Final = 5
 _VERSION: Final = r"\d{1,9}\.\d{1,9}\.\d{1,9}"
 _NIX_FOLDER: Final = re.compile(rf"[0-9a-z]{{32}}-(.+?)-({_VERSION})")
 _NPX_ARGUMENT: Final = re.compile(rf"(.+)@({_VERSION})")
-
-_load_presets = functools.cache(presets.load)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,26 +42,27 @@ def check_adapter(
         if word.endswith("/node"):
             node = word
         package = _find_package(word, search_path)
-        preset = _find_preset(package) if package else None
-        if package and preset:
-            yield from _check_version(package, preset)
+        adapter = _find_adapter(package) if package else None
+        if package and adapter:
+            yield from _check_version(package, adapter)
             yield from _check_node(package, node, search_path, sandbox)
             return
 
 
-def _check_version(package: Package, preset: presets.Preset) -> Iterator[Finding]:
+def _check_version(package: Package, adapter: Adapter) -> Iterator[Finding]:
     installed = _parse_version(package.version)
-    if installed >= _parse_version(preset.version):
+    if installed >= _parse_version(adapter.version):
         return
-    name = _drop_scope(preset.npm)
-    text = f"{name} {package.version} is older than the recommended {preset.version}"
-    lacks = [one for last, one in preset.lacks_up_to.items() if installed <= _parse_version(last)]
+    name = _drop_scope(adapter.npm)
+    text = f"{name} {package.version} is older than the recommended {adapter.version}"
+    lacks = [one for last, one in adapter.lacks_up_to.items() if installed <= _parse_version(last)]
     text += f": {'; '.join(lacks) or 'it may lack the newest models'}"
-    hint = f"update it with: {preset.describe_installation()}"
+    install = format_install_command(adapter.npm, adapter.version, adapter.node_min)
+    hint = f"update it with: {install}"
     if package.is_from_nix:
         hint = "update nixpkgs, or override the package with a newer version"
-    elif package.name != preset.npm:
-        hint = f"uninstall it, then run: {preset.describe_installation()}"
+    elif package.name != adapter.npm:
+        hint = f"uninstall it, then run: {install}"
     yield warning(f"adapter {name}", "adapter_outdated", text, hint)
 
 
@@ -118,11 +117,11 @@ def _run_node_version(node: str, search_path: str, _changed_ns: int) -> str | No
     return match[1] if match else None
 
 
-def _find_preset(package: Package) -> presets.Preset | None:
+def _find_adapter(package: Package) -> Adapter | None:
     """Match by the name alone: nixpkgs has no scopes, and Zed published the early adapters."""
-    for preset in _load_presets().values():
-        if _drop_scope(package.name) in {_drop_scope(preset.npm), preset.runner.command[0]}:
-            return preset
+    for adapter in load_adapters():
+        if _drop_scope(package.name) in {_drop_scope(adapter.npm), adapter.program}:
+            return adapter
     return None
 
 

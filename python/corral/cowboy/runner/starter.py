@@ -5,6 +5,7 @@ import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from corral.core import logs
 from corral.core.errors import CorralError
@@ -13,10 +14,6 @@ from corral.core.wire.steering import STEER_ID
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
-from corral.cowboy.runner.acp.pool import Pool
-from corral.cowboy.runner.acp.run import AcpRun
-from corral.cowboy.runner.acp.steering_run import SteeringRun
-from corral.cowboy.runner.acp.workspaces.provenance import Activity
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.outcome import FOLDER_MISSING
@@ -41,11 +38,15 @@ from corral.cowboy.runner.transcriber import Transcriber
 from corral.cowboy.runner.voice_run import VoiceRun
 from corral.cowboy.runner.wake import TamqRun
 
+# Only a runner with an ACP source loads the ACP client.
+if TYPE_CHECKING:
+    from corral.cowboy.runner.acp.pool import Pool
+    from corral.cowboy.runner.acp.run import AcpRun
+    from corral.cowboy.runner.run_kinds import Run
+
 RUNS_MAX = 1024
 FDS_PER_RUN = 6
 FDS_RESERVED = 64
-
-Run = ExecRun | TamqRun | EchoRun | AcpRun | VoiceRun | SteeringRun
 
 _log = logs.get("cowboy.runner")
 
@@ -62,7 +63,7 @@ class RefusedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    run: Run
+    run: "Run"
     record: RunRecord
 
 
@@ -90,12 +91,7 @@ class Starter:
         )
         spare_fds = self._launcher.nofile_hard - FDS_RESERVED
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
-        activity = Activity()  # sources can share a directory
-        self._pools = {
-            source: Pool(agent, plan, channels, self._launcher, source, activity)
-            for source, plan in plans.items()
-            if isinstance(plan, AcpPlan) and channels is not None
-        }
+        self._pools = self._create_pools()
         self._listing: asyncio.Task[None] | None = None
         self._secrets: dict[str, Secrets] = {}  # by source
         self._variables: dict[str, str] = {}  # from which they were collected
@@ -108,6 +104,21 @@ class Starter:
         }
         if channels is not None:
             remove_tree(self._scratch(channels))  # left by a killed runner
+
+    def _create_pools(self) -> "dict[str, Pool]":
+        plans = {source: plan for source, plan in self._plans.items() if isinstance(plan, AcpPlan)}
+        if not plans or self._channels is None:
+            return {}
+        # Load the runs now too: an upgrade may replace their files before the first turn.
+        from corral.cowboy.runner import run_kinds  # noqa: F401
+        from corral.cowboy.runner.acp.pool import Pool
+        from corral.cowboy.runner.acp.workspaces.provenance import Activity
+
+        activity = Activity()  # sources can share a directory
+        return {
+            source: Pool(self._agent, plan, self._channels, self._launcher, source, activity)
+            for source, plan in plans.items()
+        }
 
     @property
     def warm_leaders(self) -> set[int]:
@@ -182,6 +193,8 @@ class Starter:
                     self._store.save(record)
                     return Started(TamqRun(plan, request, on_over, on_progress), record)
                 case AcpPlan() if request.approval == STEER_ID:
+                    from corral.cowboy.runner.acp.steering_run import SteeringRun
+
                     pool = self._pool_for(request)
                     self._store.save(record)
                     return Started(SteeringRun(pool, request, on_over), record)
@@ -226,13 +239,15 @@ class Starter:
     def _start_agent(
         self, plan: ExecPlan | AcpPlan, request: PrepareRequest, record: RunRecord,
         on_over: Callable[[], None], on_progress: Callable[[Progress], None],
-    ) -> tuple[ExecRun | AcpRun, RunRecord]:  # fmt: skip
+    ) -> "tuple[ExecRun | AcpRun, RunRecord]":  # fmt: skip
         if self._launcher.sandbox:
             self._launcher.sandbox.update_resolver()
         if isinstance(plan, ExecPlan):
             self._reload_variables()
             self._check_sandbox()
             return self._start_exec(plan, request, record, on_over)
+        from corral.cowboy.runner.acp.run import AcpRun
+
         if request.approval is None:  # an answer starts no process
             self._reload_variables()
         pool = self._pool_for(request)
@@ -253,7 +268,7 @@ class Starter:
         except CorralError as error:
             raise RefusedError(UNAVAILABLE) from error
 
-    def _pool_for(self, request: PrepareRequest) -> Pool:
+    def _pool_for(self, request: PrepareRequest) -> "Pool":
         pool = self._pools.get(request.source)
         if pool is None:
             raise RefusedError("channels_dir_unusable: not set")

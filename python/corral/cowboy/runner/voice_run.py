@@ -7,12 +7,12 @@ dies, the turn has therefore executed nothing, and is dispatched again under eve
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
 from corral.cowboy.runner import audio, voice_texts
-from corral.cowboy.runner.acp.run import AcpRun
 from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.outcome import Cause, notice
 from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunOutcome, RunPhase, RunResult
@@ -20,6 +20,9 @@ from corral.cowboy.runner.run import ExecRun
 from corral.cowboy.runner.tasks import report_errors
 from corral.cowboy.runner.transcriber import Transcriber
 from corral.cowboy.runner.voice_texts import Hearing
+
+if TYPE_CHECKING:
+    from corral.cowboy.runner.acp.run import AcpRun
 
 TRANSCRIBED = register(
     "runner.audio.transcribed", "the audio is transcribed, the agent has not started"
@@ -43,7 +46,7 @@ class VoiceRun(BaseRun):
         self._stop = asyncio.Event()
         self._listening: asyncio.Task[None] | None = None
 
-    def attach(self, run: ExecRun | AcpRun) -> None:
+    def attach(self, run: "ExecRun | AcpRun") -> None:
         """`run` must report to `on_agent_over` and `on_agent_progress`."""
         self._run, self.identity = run, run.identity
 
@@ -96,7 +99,7 @@ class VoiceRun(BaseRun):
             self._report_result()
         elif not self._run.ending:
             crashpoint(TRANSCRIBED)
-            is_answer = isinstance(self._run, AcpRun) and self._run.is_answer
+            is_answer = not isinstance(self._run, ExecRun) and self._run.is_answer
             has_more = is_answer or not voice_texts.is_only_audio(self._request.prompt, files)
             if has_more or any(hearing.transcript for hearing in hearings):
                 self._pass_on(hearings)

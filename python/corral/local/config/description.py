@@ -11,7 +11,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.errors import ConfigError
 from corral.core.settings import load
 from corral.core.times.recurrence import find_local_zone
-from corral.cowboy.config import is_name
+from corral.cowboy.names import is_name
 from corral.gateway.settings import GatewaySettings
 from corral.local.config import accounts, agents, agents_only
 from corral.local.config.paths import locate_files

@@ -188,9 +188,7 @@ def check_stored(directory: Path) -> list[Finding]:
     found: list[Finding] = []
     for name, file in list_stored(directory).items():
         with contextlib.suppress(OSError, ValueError):  # the next start rewrites it
-            found += visibility.find_hidden(
-                name, SandboxPlan.model_validate_json(file.read_bytes())
-            )
+            found += visibility.find_hidden(name, SandboxPlan.parse_json(file.read_bytes()))
     return found
 
 
@@ -203,12 +201,12 @@ def _complete_plan(agent: OwnAgent) -> SandboxPlan:
     given |= agent.runner.get("environment", {})
     names = ("PATH", *visibility.PATH_VARIABLES, *installations.VARIABLES)
     variables = {name: given[name] for name in names if name in given and given[name].isprintable()}
-    changes = {
-        "variables": {**plan.variables, **variables},
-        "helpers": (*plan.helpers, tuple(agent.runner["command"])),
-        "needed": tuple(visibility.list_named_paths(agent.runner, variables)),
-    }
-    return plan.model_copy(update=changes)
+    return replace(
+        plan,
+        variables={**plan.variables, **variables},
+        helpers=(*plan.helpers, tuple(agent.runner["command"])),
+        needed=tuple(visibility.list_named_paths(agent.runner, variables)),
+    )
 
 
 def list_stored(directory: Path) -> dict[str, Path]:
@@ -226,7 +224,7 @@ def store_plans(agents: Mapping[str, OwnAgent], directory: Path) -> None:
             folder.mkdir(mode=0o700, exist_ok=True)
         if stored.pop(name, None) is None:
             print(_explain_change(name, plan, directory), file=sys.stderr, flush=True)
-        write_private(plan.home.with_suffix(".json"), _complete_plan(agent).model_dump_json())
+        write_private(plan.home.with_suffix(".json"), _complete_plan(agent).format_json())
     for path in stored.values():
         path.unlink()
 

@@ -174,7 +174,7 @@ class AgentStack:
             replies = self.topology.runtime_dir.absolute() / agent / REPLY_FOLDER
             replies.mkdir(mode=0o700, exist_ok=True)
             plan = own.plan_sandbox(program.parent.absolute(), replies)
-            options.append(f"--sandbox={plan.model_dump_json()}")
+            options.append(f"--sandbox={plan.format_json()}")
         runner.command = lambda _: [*cowboy, "runner", agent, *options]
         runner.environment = own.select_variables() | ours | {"COWBOY_RUNS_INHERIT": "true"}
 

@@ -100,7 +100,7 @@ class OwnAgent:
         """Return the sandbox's plan, with further paths."""
         if (plan := self.sandbox_plan) is None:
             raise ConfigError("sandbox: needs a deployment that `corral up` has described")
-        return plan.model_copy(update={"readable": (*plan.readable, *readable)})
+        return replace(plan, readable=(*plan.readable, *readable))
 
     def configure(self, sources: dict[str, Any]) -> None:
         """Replace the built-in program in a sources.json."""

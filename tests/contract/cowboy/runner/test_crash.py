@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from corral.core import crashpoints
 from corral.cowboy.runner.main import RunnerOptions
 from corral.cowboy.runner.protocol import Event, Finished, Forget, Go, Prepared, RunPhase, RunState
 from corral.local.servers.wait import until
+from tests.harness.armed import known_points
 from tests.harness.inbound.boundaries import ELSEWHERE
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.world import (
@@ -166,7 +166,7 @@ RECOVERY = ("runner.recover.before", "runner.recover.killed")
 
 @pytest.mark.suite("ci")
 def test_every_crash_point_of_the_runner_is_exercised_here() -> None:
-    registered = {name for name in crashpoints.registered() if name.startswith("runner.")}
+    registered = {name for name in known_points() if name.startswith("runner.")}
     elsewhere = {point for point in ELSEWHERE if point.startswith("runner.")}
     assert registered == {*AFTER, *RECOVERY, *elsewhere}
 

@@ -16,6 +16,20 @@ from tests.unit.cowboy.config import samples
 from tests.unit.loaded import modules_after
 
 REPOSITORY = Path(__file__).parents[4]
+# Each agent has a daemon and a runner, so their imports cost memory for each agent.
+UNUSED_BY_SERVICES = {"acp", "aiohttp", "markdown_it", "mcp", "prometheus_client", "rich"}
+RUNNER_UNTIL_READY = """
+import dataclasses, signal
+from corral.cowboy.main import cli
+from corral.cowboy.runner import main as service
+serve = service.main
+service.main = lambda options: serve(dataclasses.replace(options, use_cgroups=False))
+service.Notifier.ready = lambda *_: signal.raise_signal(signal.SIGTERM)
+try:
+    cli.main(["runner", "scout"])
+except SystemExit as ended:
+    assert ended.code == 0, ended.code
+"""
 
 
 class TestServices:
@@ -90,27 +104,21 @@ class TestImports:
         loaded = modules_after("import corral.cowboy.main")
         assert not loaded & {"pydantic", "redis", "structlog", "rich", "sqlite3", "aiosqlite"}
 
+    @pytest.mark.parametrize("kind", ["acp", pytest.param("exec", marks=pytest.mark.suite("ci"))])
+    def test_a_ready_runner_has_loaded_only_what_it_needs(self, host, kind):
+        runner = {"kind": kind, "command": ["cat"]}
+        if kind == "acp":
+            runner["projects"] = {"shop": {"path": str(host.config)}}
+            runner["mcp_servers"] = {"notes": {"command": "cat"}}
+        host.add("scout", a2a=samples.source(runner=runner))
+        loaded = modules_after(RUNNER_UNTIL_READY, {"COWBOY_CHANNELS_DIR": str(host.runtime / "c")})
+        assert ("corral.cowboy.runner.acp.conversation" in loaded) == (kind == "acp")
+        assert not loaded & {*UNUSED_BY_SERVICES, "pydantic", "redis", "hiredis", "sqlite3"}
+
     @pytest.mark.suite("ci")
-    def test_the_runner_loads_no_redis_client(self, host: Host) -> None:
-        host.add("scout")
-        loaded = modules_after(
-            "from corral.cowboy.runner import main as service\n"
-            "from corral.cowboy.main import cli\n"
-            "service.main = lambda options: 0\n"
-            "try:\n"
-            "    cli.main(['runner', 'scout'])\n"
-            "except SystemExit as ended:\n"
-            "    assert ended.code == 0, ended.code\n"
-        )
-        assert "corral.cowboy.runner.main" in loaded
-        assert not loaded & {
-            "redis",
-            "hiredis",
-            "rich",
-            "sqlite3",
-            "aiosqlite",
-            "prometheus_client",
-        }
+    def test_the_daemon_loads_neither_the_runner_nor_unused_libraries(self):
+        loaded = modules_after("import corral.cowboy.main, corral.cowboy.daemon.service")
+        assert not loaded & {*UNUSED_BY_SERVICES, "corral.cowboy.runner.starter"}
 
 
 class TestCompletion:

@@ -16,6 +16,7 @@ from corral.cowboy.runner.acp.questions import approvals, memory
 from corral.cowboy.runner.acp.questions.approvals import Permission
 from corral.cowboy.runner.acp.questions.forms import Form
 from corral.cowboy.runner.acp.questions.open_questions import Questions
+from corral.cowboy.runner.acp.rpc import METHOD_NOT_FOUND, RequestError
 from corral.cowboy.runner.acp.session.plan_modes import PlanModes, changes_mode
 from corral.cowboy.runner.acp.session.settings import SessionSettings
 from corral.cowboy.runner.chat_commands import MODE
@@ -38,14 +39,12 @@ class Responder:
     is_interrupted: bool
 
     async def respond(self, method: str, params: object) -> object:
-        from acp import RequestError
-
         self.secrets.reload()
         request = as_object(self.secrets.redact_json(params))
         if method == "session/request_permission":
             return await self._decide_permission(request)
         if method != "elicitation/create":
-            raise RequestError.method_not_found(method)
+            raise RequestError(METHOD_NOT_FOUND, "Method not found")
         form = Form(request)
         if self.is_interrupted:
             return form.response

@@ -2,16 +2,16 @@
 
 import asyncio
 import contextlib
-import logging
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from corral.core.system.mounts import is_usable_folder
 from corral.cowboy.runner.acp import errors
 from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
 from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.acp.rpc import RequestError, RequestHandler, RpcPeer
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.outcome import FOLDER_MISSING, End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
@@ -22,17 +22,10 @@ from corral.cowboy.shapes import as_object
 from corral.cowboy.vendors.default import Vendor
 from corral.cowboy.vendors.registry import VENDORS, find_vendor
 
-# The SDK is slow to import and slows every fork, so only runners that need it load it.
-if TYPE_CHECKING:
-    import acp.connection
-
 ACP_VERSION = 1
 AUTH_REQUIRED = -32000
 RESOURCE_NOT_FOUND = -32002
 STEERING_TIMEOUT_S = 5.0
-
-# The SDK's tracebacks quote the agent's messages.
-logging.getLogger("acp").setLevel(logging.CRITICAL)
 
 
 class Connection:
@@ -54,7 +47,7 @@ class Connection:
         self._agent = agent
         self._workplace = workplace
         self._launcher = launcher
-        self._rpc: acp.connection.Connection | None = None
+        self._rpc: RpcPeer | None = None
 
     @property
     def has_exited(self) -> bool:
@@ -70,25 +63,20 @@ class Connection:
     async def start(
         self,
         request: PrepareRequest,
-        on_request: Callable[[str, object], Awaitable[object]],
+        on_request: RequestHandler,
         on_update: Callable[[object, dict[str, Any]], None],
         on_exit: Callable[[], None],
     ) -> None:
         """Start and initialise the agent. `on_update` gets a session's id and its update."""
-        import acp.connection
 
-        async def handle(method: str, params: object, is_notification: bool) -> object:
-            return None if is_notification else await on_request(method, params)
-
-        def observe(event: acp.connection.StreamEvent) -> None:
-            """Read updates. The SDK calls observers in wire order, but runs handlers as tasks."""
-            match event.message.get("method"), event.message.get("params"):
+        def read_update(method: str, params: object) -> None:
+            match method, params:
                 case "session/update", {"sessionId": session_id, "update": dict(update)}:
                     on_update(session_id, update)
 
         self.process = AgentProcess(self._launch(request), self._launcher.store, on_exit)
         writer, reader = await self.process.start()
-        self._rpc = acp.connection.Connection(handle, writer, reader, observers=[observe])
+        self._rpc = RpcPeer(writer, reader, on_request, read_update)
         # Where the operator denies everything, nobody expects a question.
         offered: object = {} if self.plan.permissions == "deny" else {"elicitation": {"form": {}}}
         self.hello = await self.call(
@@ -100,8 +88,6 @@ class Connection:
             raise AgentError(RunOutcome.START_FAILED, f"it does not speak ACP {ACP_VERSION}")
 
     async def call(self, method: str, **params: object) -> dict[str, Any]:
-        from acp import RequestError
-
         if self._rpc is None or self.is_closing:
             raise ConnectionError
         try:
@@ -147,8 +133,7 @@ class Connection:
         if self.process is not None:
             self.exit = await self.process.close()
         if self._rpc is not None:
-            with contextlib.suppress(OSError):
-                await self._rpc.close()
+            await self._rpc.close()
 
     def _launch(self, request: PrepareRequest) -> Launched:
         plan = self.plan

@@ -1,7 +1,6 @@
 """The warm conversations of one source, bounded in number and idle time."""
 
 import asyncio
-import importlib
 from pathlib import Path
 
 from corral.core import logs
@@ -60,7 +59,6 @@ class Pool:
         source: str = "",
         activity: Activity | None = None,
     ) -> None:
-        importlib.import_module("acp")  # now, so that it does not block the first turn
         self.plan = plan
         self.limits = launcher.limits
         self.spool = Spool(agent, source, channels)

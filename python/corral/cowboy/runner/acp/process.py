@@ -23,7 +23,7 @@ class AgentProcess:
         self.exited = asyncio.Event()
         self.stderr_tail = b""
         self.stderr_bytes = 0
-        self._reader = asyncio.StreamReader(limit=MESSAGE_MAX_BYTES)
+        self._reader = asyncio.StreamReader(limit=2 * MESSAGE_MAX_BYTES)  # `stdout` acts first
         self.stdout = _Stdout(self._reader, self._containment.kill)
         self._store = store
         self._on_exit = on_exit
@@ -83,7 +83,7 @@ class AgentProcess:
 
 
 class _Stdout(asyncio.StreamReaderProtocol):
-    """Keeps a tail for the operator, and limits the length of a line, which the SDK does not."""
+    """Keeps a tail for the operator, and limits the length of a line."""
 
     def __init__(self, reader: asyncio.StreamReader, kill: Callable[[], None]) -> None:
         super().__init__(reader)

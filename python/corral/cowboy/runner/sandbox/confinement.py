@@ -2,16 +2,15 @@
 
 import contextlib
 import errno
+import json
 import os
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Final
-
-from pydantic import BaseModel, ConfigDict
+from typing import ClassVar, Final, Self
 
 import corral
 from corral.core.errors import ConfigError
@@ -42,15 +41,17 @@ _NAMESPACE_HINT: Final = (
 )
 
 
-class SandboxPlan(BaseModel):
+@dataclass(frozen=True, kw_only=True)
+class SandboxPlan:
     """The absolute paths that hold for all processes of an agent."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True)
+    __pydantic_config__: ClassVar = {"extra": "forbid"}
 
     home: Path
     user_home: Path
     program: str = ""
-    variables: Mapping[str, str] = {}  # paths only; the agent's own variables override them
+    # Paths only. The agent's own variables override them.
+    variables: Mapping[str, str] = field(default_factory=dict)
     needed: tuple[tuple[str, Path], ...] = ()  # settings and the paths that they name; not mounted
     readable: tuple[Path, ...] = ()
     writable: tuple[Path, ...] = ()
@@ -60,6 +61,16 @@ class SandboxPlan(BaseModel):
     helpers: tuple[tuple[str, ...], ...] = ()  # commands that the agent starts
     vendors: tuple[str, ...] = ()  # whose deny and ask rules it gets from the user's home
     instructions: bool = False  # it gets their instructions and skills too
+
+    @classmethod
+    def parse_json(cls, text: str | bytes) -> Self:
+        """Validate what `format_json` wrote. Raises `ValueError`."""
+        from pydantic import TypeAdapter  # a running runner has not loaded it
+
+        return TypeAdapter(cls).validate_json(text)
+
+    def format_json(self) -> str:
+        return json.dumps(asdict(self), default=os.fspath)
 
 
 @dataclass(frozen=True, eq=False)

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from dataclasses import replace
 from subprocess import PIPE
 
 import pytest
@@ -110,7 +111,7 @@ async def test_the_next_turn_has_the_new_nameserver(runner, work, tmp_path, monk
 
 
 async def test_a_new_deny_rule_applies_from_the_next_turn(runner, work, tmp_path):
-    runner.sandbox = Sandbox(runner.sandbox.plan.model_copy(update={"vendors": ("claude",)}))
+    runner.sandbox = Sandbox(replace(runner.sandbox.plan, vendors=("claude",)))
     await runner.start(working_directory=str(work))
     look = "sh grep -o WebFetch ~/.claude/settings.json; cat $TMPDIR/warm; echo warm >$TMPDIR/warm"
     assert "WebFetch" not in await runner.say(f"{look}; echo ran")

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from corral.core.crashpoints import crashpoint
 from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
-from corral.cowboy.config import DEFAULT_PROJECT
+from corral.cowboy.names import DEFAULT_PROJECT
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError
