@@ -194,7 +194,7 @@ class TestNamespace:
             closed.bind(("127.0.0.1", 0))  # not listening: its host refuses, so it is reached
             ports = [one.getsockname()[1] for one in (listener, closed)]
             rules = "".join(f"ip daddr 127.0.0.1 tcp dport {port} accept\n" for port in ports)
-            rules += "ip daddr 255.255.255.255 udp dport 9 accept\n"  # needs a privilege
+            rules += "ip daddr 127.255.255.255 udp dport 9 accept\n"  # loopback's broadcast
             (settings.config_dir / "namespace.nft").write_text(rules)
             found = collect_host.collect_namespace(settings, "here", os.getpid(), tmp_path).egress
         assert [problem for _, problem in found] == ["", "", "Permission denied"]
