@@ -1,6 +1,7 @@
 """Find the room in which an agent's user can notify the operator, or create one."""
 
-from dataclasses import dataclass
+import asyncio
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from mautrix.api import Path
@@ -38,6 +39,7 @@ class OperatorRoom:
     client: MatrixRooms
     directory: RoomDirectory
     accounts: AccountIntake | None = None
+    _checking: asyncio.Lock = field(default_factory=asyncio.Lock)  # no older result is stored last
 
     @property
     def user(self) -> str:
@@ -45,6 +47,19 @@ class OperatorRoom:
 
     async def find_route(self, *, may_search: bool, may_invite: bool) -> Route | Problem:
         """Check the room, and store the result. `may_search` allows a look at every room."""
+        async with self._checking:
+            return await self._update_route(may_search=may_search, may_invite=may_invite)
+
+    async def recheck_problem(self) -> bool:
+        """Search again if the stored result is a problem. Return whether that has ended."""
+        async with self._checking:
+            row = await self.ledger.fetchrow(faults.SQL["operator_room"], self.operator)
+            if not (row and row["problem"]):
+                return False
+            route = await self._update_route(may_search=True, may_invite=False)
+        return isinstance(route, Route) and not route.problem
+
+    async def _update_route(self, *, may_search: bool, may_invite: bool) -> Route | Problem:
         row = await self.ledger.fetchrow(faults.SQL["operator_room"], self.operator)
         known = None
         if row and row["ghost"] in self.client.options.ghosts:

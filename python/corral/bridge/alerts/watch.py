@@ -26,6 +26,7 @@ from corral.bridge.ledger.database import Ledger
 from corral.bridge.ports import AuthFailed, Unreachable
 from corral.bridge.settings import BridgeSettings
 from corral.core import logs
+from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
 from corral.core.diagnosis.findings import Finding, fault
 from corral.core.http.client import find_cause, open_session
@@ -60,12 +61,25 @@ class AlertWatch:
         after_s = self.settings.alert_after_s
         async with asyncio.TaskGroup() as group:
             group.create_task(self.probes.run(active))
+            group.create_task(self._follow_members(active))
             group.create_task(
                 periodic.repeat(self._check, after_s / CHECKS_PER_DELAY, active=active)
             )
             with contextlib.suppress(TimeoutError):  # a new deployment's chats may not exist yet
                 await asyncio.wait_for(self._queued.wait(), after_s / CHECKS_PER_DELAY)
             await periodic.repeat(self._deliver, after_s, active=active, wake=self._queued)
+
+    async def _follow_members(self, active: asyncio.Event) -> None:
+        """End the warning that the operator has no chat as soon as they join one."""
+        changed = asyncio.Event()
+        self.room.directory.member_watchers.append(changed)
+        while await active.wait():
+            await changed.wait()
+            changed.clear()
+            started_s = mono_s()
+            if await periodic.run_and_log_errors(self.room.recheck_problem):
+                self._queued.set()
+            await asyncio.sleep(mono_s() - started_s)  # a search of many rooms is slow
 
     async def _check(self) -> float | None:
         may_end = self.probes.have_run  # after a restart, a fault may not be found again yet

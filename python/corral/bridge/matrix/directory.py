@@ -67,6 +67,7 @@ class RoomDirectory:
         self._entries: dict[str, _Entry] = {}
         self.time_zone = TimeZones(client).get
         self.members_changed = asyncio.Event()  # in a room that may be a direct chat
+        self.member_watchers = [self.members_changed]  # each loop clears its own event
 
     async def get(self, room_id: str, max_age_s: float = MAX_AGE_S) -> Room | Problem:
         entry, now_s = self._entries.get(room_id), time.monotonic()
@@ -103,7 +104,8 @@ class RoomDirectory:
                 return
         self.invalidate(room_id)
         if kind == "m.room.member":
-            self.members_changed.set()
+            for changed in self.member_watchers:
+                changed.set()
 
     async def predecessor(self, ghost: str, room_id: str) -> str | Problem | None:
         """Return the room that this one replaced. Anyone can name any room, so both must agree."""

@@ -231,3 +231,12 @@ async def test_an_operator_without_a_chat_is_invited_and_a_busy_stack_sends_noth
         async with operator.sees_fault("Fault: certificate: expired\nNext step: renew"):
             await run_command(bridge, "report", "host")
         assert {one["sender"] for one in await notifications(bob)} == {ECHO}
+
+
+async def test_a_new_chat_ends_the_warning_before_the_next_check(bridge, bob):
+    await bridge.sql.execute(watch.SQL["store_room"], bob.user_id, None, None, "no_direct_chat")
+    async with bridge.configured(operator=bob.user_id, alert_after_s=3600):
+        await bob.room(ECHO)
+        await bridge.until(
+            "SELECT problem IS NULL FROM bridge_operator_rooms WHERE operator = $1", bob.user_id
+        )
