@@ -11,6 +11,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.ledger import listing
 from corral.bridge.settings import BridgeSettings
+from corral.bridge.spellings import check_spellings
 from corral.core.clock import wall_ms
 from corral.core.diagnosis import health
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
@@ -54,6 +55,7 @@ async def check_health(database: Connection, settings: BridgeSettings) -> list[F
     """Return what `status` and `doctor` show."""
     reported = await check_reported(database, without={HOST})
     found = [*await find_faults(database, settings), *reported]
+    found += await check_spellings(database, settings)
     if outage := await database.fetchrow(SQL["recent_outage"]):
         found.append(describe_outage(settings, **outage))
     if settings.operator:

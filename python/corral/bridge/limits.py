@@ -100,6 +100,13 @@ class AllowList:
     def allows(self, name: str) -> bool:
         return self._compiled is None or self._compiled.fullmatch(name) is not None
 
+    def find_other_case(self, name: str) -> str | None:
+        """Return a pattern that misses the name only by its case. It is for hints only."""
+        if self.allows(name):
+            return None
+        similar = (one for one in self.patterns if AllowList((one.lower(),)).allows(name.lower()))
+        return next(similar, None)
+
 
 EVERYBODY: Final = AllowList()
 REFUSAL_RATE: Final = Rate(6, 20)  # notices to one unauthorised sender
@@ -211,6 +218,13 @@ class Policy:
             and self.agent_inviters.get(ghost, self.default_inviters).allows(sender)
             and self.agent_rooms.get(ghost, EVERYBODY).allows(room_id)
         )
+
+    def explain_refused_invitation(self, sender: str, ghost: str) -> str:
+        """Return the operator's next step."""
+        for listed in (self.inviters, self.agent_inviters.get(ghost, self.default_inviters)):
+            if other := listed.find_other_case(sender):
+                return f"user ids are case-sensitive: did you mean {sender} instead of {other}?"
+        return "to accept it, check --allow or allowed_senders, allowed_inviters and allowed_rooms"
 
     def access_refusal(self, sender: str, room_id: str, ghost: str) -> Reason | None:
         """Return why the sender may not use this agent in this room, or None.

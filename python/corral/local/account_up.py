@@ -19,11 +19,12 @@ import aiohttp
 from corral.bridge.account.discovery import LOOPBACK_HOSTS, check_homeserver, discover_homeserver
 from corral.bridge.account.doctor import check_accounts
 from corral.bridge.account.problems import ADVICE
-from corral.bridge.ledger.database import Target
+from corral.bridge.ledger.database import Target, connection, faults_named
 from corral.bridge.settings import BridgeSettings
+from corral.bridge.spellings import check_spellings, find_doubtful
 from corral.core import files
 from corral.core.diagnosis.findings import Finding
-from corral.core.errors import ConfigError, UnavailableError, UsageError
+from corral.core.errors import ConfigError, CorralError, UnavailableError, UsageError
 from corral.core.settings import load
 from corral.local import cross_signing
 from corral.local.config import accounts
@@ -146,7 +147,24 @@ async def list_problems(directory: Path) -> list[Finding]:
     if settings is None:
         return []
     findings = await check_accounts(settings, Target(settings.database.get_secret_value()))
-    return [one for one in findings if one.code in (*NOT_RECEIVING, *SHOWN_WARNINGS)]
+    shown = [one for one in findings if one.code in (*NOT_RECEIVING, *SHOWN_WARNINGS)]
+    return shown + await _list_misspelled(settings)
+
+
+async def warn_of_spellings(stack: BridgeStack) -> None:
+    """Print what `check_logins` prints about user ids, for a deployment without accounts."""
+    for finding in await _list_misspelled(stack.settings):
+        _warn(f"{finding.text} ({finding.hint})")
+
+
+async def _list_misspelled(settings: BridgeSettings) -> list[Finding]:
+    doubtful = list(find_doubtful(settings).values())
+    if doubtful:
+        with contextlib.suppress(CorralError):
+            async with connection(Target(settings.database.get_secret_value())) as database:
+                with faults_named():
+                    return await check_spellings(database, settings)
+    return doubtful
 
 
 def can_receive(problems: Iterable[Finding]) -> bool:

@@ -140,6 +140,7 @@ async def _start_bridge(stack: BridgeStack, mode: Mode) -> bool:
         if name == POSTGRES:
             await take_over.apply_request(stack.base, stack.postgres.dsn("bridge"))
     if stack.options.has_synapse:
+        await account_up.warn_of_spellings(stack)
         return True
     return await account_up.check_logins(stack, status, is_service=mode.is_service)
 

@@ -47,7 +47,8 @@ ADVICE: Final = {
     ),
     "token_of_other_user": Advice(
         "is not the user to whom the password or token belongs",
-        "correct the account's user id, or use its own password or token",
+        "correct the account's user id, which is case-sensitive and usually all lower-case, "
+        "or use its own password or token",
     ),
     "token_without_device": Advice(
         "has an access token without a device, which cannot receive encryption keys", _HOW_TO_RENEW

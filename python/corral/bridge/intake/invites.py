@@ -75,7 +75,13 @@ class InviteHandler:
             self._enqueue_invite(invite.ghost, invite.room_id, invite.sender)
 
     def _enqueue_invite(self, ghost: str, room_id: str, sender: str) -> None:
-        invite = (ghost, room_id, self._policy.may_invite(sender, room_id, ghost))
+        is_allowed = self._policy.may_invite(sender, room_id, ghost)
+        invite = (ghost, room_id, is_allowed)
+        if not is_allowed and invite not in self._open:
+            hint = self._policy.explain_refused_invitation(sender, ghost)
+            _log.warning(
+                "invitation not accepted", ghost=ghost, room_id=room_id, user_id=sender, hint=hint
+            )
         if invite in self._open:
             if (ghost, room_id) in self.failing:
                 self._open[invite].set()
@@ -116,7 +122,6 @@ class InviteHandler:
             if allowed:
                 await self._join_with_retries(ghost, room_id)
                 return
-            _log.info("invitation not accepted", ghost=ghost, room_id=room_id)
             if decline := self._decline:
                 await self._call_homeserver(lambda: decline(ghost, room_id, DECLINED))
         finally:

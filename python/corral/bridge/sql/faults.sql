@@ -46,3 +46,7 @@ SELECT * FROM bridge_operator_rooms WHERE operator = $1;
 -- name: recent_outage
 SELECT down_at, up_at, restarted FROM bridge_last_check
  WHERE up_at > statement_timestamp() - interval '24 hours';
+
+-- name: has_sender
+-- The sender of other jobs comes from the settings, and proves nothing.
+SELECT EXISTS (SELECT FROM bridge_delegations WHERE sender LIKE $1 AND origin = 'message');

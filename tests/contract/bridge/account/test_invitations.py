@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from corral.local.servers import wait
 from corral.local.stack.bridge import BRIDGE, SERVER_NAME
 from tests.harness.bridge.account_stack import ALICE, BOB, account_stack
 from tests.harness.bridge.encrypted_stack import GHOST, encryption_on
@@ -55,3 +56,16 @@ async def test_a_person_who_opens_another_chat_is_told_of_their_reminder():
         new = await alice.room(GHOST, initial_state=encryption_on())
         told = await alice.sees(new, GHOST, "from a chat that you left")
         assert "water the plants" in told["content"]["body"]
+
+
+async def test_an_id_in_the_wrong_case_is_named_and_admits_nobody():
+    listed = f"@Alice:{SERVER_NAME}"
+    hint = f"did you mean {ALICE} instead of {listed}?"
+    async with account_stack(allowed_senders=[listed]) as stack, stack.sender(ALICE) as alice:
+        await stack.start(BRIDGE)
+        for command in ("status", "doctor"):
+            assert hint in (await stack.run("bridge", command, "--json"))[1]
+        room = ok(await alice.client.room_create(invite=[GHOST])).room_id
+        log = stack.supervisor.log_file(BRIDGE)
+        await wait.until_true(lambda: hint in log.read_text(), 60, "the refusal to be logged")
+        assert len(ok(await alice.client.joined_members(room)).members) == 1

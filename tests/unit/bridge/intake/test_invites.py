@@ -115,3 +115,11 @@ async def test_concurrent_joins_are_limited(host: Host) -> None:
     assert host.most_at_once == CONCURRENCY
     running.cancel()
     await asyncio.wait({running})
+
+
+def test_an_id_in_another_case_is_refused_with_a_hint():
+    policy = Policy(FREE, FREE, inviters=AllowList(("@Anna:x", "@bob:x", "@*:Y")))
+    for sender, listed in {"@anna:x": "@Anna:x", "@Bob:x": "@bob:x", "@c:y": "@*:Y"}.items():
+        assert not policy.may_invite(sender, "!room", "scout")
+        assert f"{sender} instead of {listed}" in policy.explain_refused_invitation(sender, "scout")
+    assert "instead" not in policy.explain_refused_invitation("@eve:x", "scout")
