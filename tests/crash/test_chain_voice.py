@@ -57,8 +57,29 @@ async def test_a_spoken_note_is_answered_once_across_kills(tmp_path, monkeypatch
         assert reply == "It rains."
 
         await send_voice_note(ann, room, b"not audio")
-        await ann.sees(room, GHOST, "The audio was not understood")
+        await ann.sees(room, GHOST, "The audio could not be transcribed")
         assert sum("It rains." in shown(one)["body"] for one in ann.messages(room, GHOST)) == 1
         (prompt,) = lines(prompts)
         assert "weather like in london" in prompt.lower()
         assert not [log for log in chain.base.rglob("*.log") if b"weather" in log.read_bytes()]
+
+
+@pytest.mark.timeout(600)
+async def test_a_transcriber_that_times_out_is_a_failure_that_can_be_retried(tmp_path, monkeypatch):
+    ready_to_start()
+    runner = {"kind": "exec", "command": ["cat"], "transcriber": ["sh"], "transcriber_timeout_s": 3}
+    monkeypatch.setattr(stack, "SETTINGS", {**stack.SETTINGS, "encryption": True})
+    async with ChainStack(runner) as chain, Member(chain.person.url, "ann", tmp_path) as ann:
+        room = await ann.room(GHOST, initial_state=encryption_on(), is_direct=True)
+        await send_voice_note(ann, room, f"cat {tmp_path}/words || sleep 600".encode())
+        assert shown(await ann.sees(room, GHOST, "ran out of time"))["body"] == (
+            "The audio could not be transcribed, so the agent did not get it. (the transcriber ran "
+            "out of time; transcriber_timeout_s is 3 s) Nothing ran this time.\n\n"
+            "Send !retry to run it again."
+        )
+        (tmp_path / "words").write_text("hello")
+        await ann.say(room, "!retry")
+        await ann.sees(room, GHOST, "Heard: “hello”")
+        await send_voice_note(ann, room, b"true")
+        silent = shown(await ann.sees(room, GHOST, "no speech"))["body"]
+        assert silent.startswith("The audio was not understood")

@@ -56,6 +56,7 @@ class TaskView:
     actions: str = ""  # what a cancelled turn had done, likewise
     failure: Failure | None = None  # what `notice` says; older gateways give only its text
     todo: Todo | None = None
+    reports_progress: bool | None = None  # None: the agent does not say
 
 
 @dataclass(frozen=True, slots=True)

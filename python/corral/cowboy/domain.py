@@ -161,6 +161,7 @@ NOTICES: Mapping[Outcome, str] = {
 }
 # These say that nothing ran, which holds only for the turn's last attempt.
 NOT_RUN_OUTCOMES = (Outcome.START_FAILED, Outcome.PAYLOAD_LOST, Outcome.AUDIO_NOT_UNDERSTOOD)
+NOT_TRANSCRIBED = "The audio could not be transcribed, so the agent did not get it."
 RAN_EARLIER = "An earlier attempt was interrupted, and may have done part of the work."
 
 
@@ -181,6 +182,8 @@ COST_FIELD = "corral_cost_micros"
 HEARD_FIELD = "corral_heard"  # only in the ledger: in the outbox, it is part of `content`
 WORK_FIELD = "corral_work"  # likewise: it follows the first paragraph of a notice
 RESET_FIELD = "corral_resets_at_ms"  # stored with a notice, and sent among its facts
+NOTHING_RAN_FIELD = "corral_nothing_ran"  # likewise
+TRANSCRIBER_FAILED_FIELD = "corral_transcriber_failed"  # likewise
 CHAT_KEY = b"corral_chat"
 REPORT_KEY = REPORT_FIELD.encode()
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it

@@ -316,6 +316,9 @@ def parse_outbox_entry(
     state = State.WORKING if is_held else domain.state_for_outcome(text(b"outcome"))
     if state is None or not fields:
         return None
+    facts = status_facts.decode(text(status_facts.FACTS_FIELD.encode()))
+    if state is State.REJECTED and facts.failure and facts.failure.transcriber_failed:
+        state = State.FAILED
     answer = Answer(
         agent=agent,
         outbox_id=outbox_id.decode(errors="replace"),
@@ -324,7 +327,7 @@ def parse_outbox_entry(
         state=state,
         text=text(b"content"),
         cost_micros=number(b"corral_cost_micros") or 0,
-        facts=status_facts.decode(text(status_facts.FACTS_FIELD.encode())).encode(),
+        facts=facts.encode(),
     )
     if text(b"slot") == "late" or fields.get(b"in_reply_to") == b"":
         answer = replace(answer, late=True, user=text(b"sender"))
@@ -342,7 +345,8 @@ def parse_outbox_entry(
     if state is State.INPUT_REQUIRED:
         expires_at_ms = number(b"corral_expires_at_ms")
         answer = replace(answer, approval=text(b"corral_approval"), expires_at_ms=expires_at_ms)
-    if state is State.FAILED and text(b"outcome") != "failed":
+    is_failure = state is State.FAILED and text(b"outcome") != "failed"
+    if is_failure or text(b"outcome") == a2a.UNHEARD_OUTCOME:
         answer = replace(answer, notice=text(b"outcome")[:OUTCOME_MAX_CHARS])
     attached, note = attachments.from_outbox(fields.get(b"corral_attachments", b""))
     content = "\n\n".join(filter(None, (answer.text, note)))

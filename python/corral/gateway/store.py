@@ -436,13 +436,14 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
             _fail_stopped(conn, row, _describe_stop(conn, row, answer), now_ms)
             return True
     if answer.phase:
-        return _apply_phase(conn, row, answer.phase, now_ms)
+        return _apply_phase(conn, row, answer, now_ms)
     _store_answer(conn, row, answer, now_ms)
     return True
 
 
-def _apply_phase(conn: sqlite3.Connection, row: sqlite3.Row, phase: str, now_ms: int) -> bool:
+def _apply_phase(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:
     """Apply a report of a wait or of the start. cowboy repeats them."""
+    phase = answer.phase
     is_published = row["state"] == State.WORKING
     if is_published and row["phase"] == phase and not row["notice"]:
         return False
@@ -450,19 +451,28 @@ def _apply_phase(conn: sqlite3.Connection, row: sqlite3.Row, phase: str, now_ms:
         conn.execute(_SQL["change_wait"], {"task": row["id"], "phase": phase})
     else:
         _transition(conn, row, State.WORKING, "", now_ms, phase=phase)
+    if phase == STARTED:
+        _store_details(conn, row, answer)
     return True
+
+
+def _store_details(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer) -> None:
+    if answer.partial or answer.approval or answer.facts:
+        values = {
+            "task": row["id"],
+            "partial": answer.partial,
+            "approval": answer.approval,
+            "expires_at_ms": answer.expires_at_ms,
+            "facts": answer.facts,
+        }
+        conn.execute(_SQL["describe_state"], values)
 
 
 def _store_answer(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> None:
     progress = answer.state is State.WORKING
     phase = STARTED if progress else ""
     _transition(conn, row, answer.state, answer.text, now_ms, answer.notice, phase=phase)
-    if answer.partial or answer.approval or answer.facts:
-        values = {
-            "task": row["id"], "partial": answer.partial, "approval": answer.approval,
-            "expires_at_ms": answer.expires_at_ms, "facts": answer.facts,
-        }  # fmt: skip
-        conn.execute(_SQL["describe_state"], values)
+    _store_details(conn, row, answer)
     if not progress and (answer.text or answer.attachments):
         values = {
             "task": row["id"], "client": row["client"], "role": "agent",

@@ -8,6 +8,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
+from corral.core.diagnosis.health import TRANSCRIBER_FAILED
 from corral.programs import Answer
 
 Level = Literal["ok", "warn", "bad"]
@@ -64,6 +65,9 @@ def format_cowboy(data: Data) -> Iterator[Line]:
             yield _format_source(name, source, streams.get(source["source"]))
         for fault in agent.get("daemon", {}).get("faults", ()):
             yield Line("cowboy", f"{name}: {fault['check']}", "bad", fault["text"], fault["hint"])
+        for one in agent.get("daemon", {}).get("warnings", ()):
+            if one["code"] == TRANSCRIBER_FAILED:
+                yield Line("cowboy", f"{name}: {one['check']}", "warn", one["text"], one["hint"])
 
 
 def _format_source(agent: str, source: Data, stream: Data | None) -> Line:

@@ -85,6 +85,22 @@ async def test_the_sender_is_told_why_audio_was_not_understood(house):
         assert cause in reply.content.decode()
 
 
+@pytest.mark.suite("ci")
+async def test_the_operator_sees_a_failed_transcriber_until_it_works(house):
+    async def list_warnings():
+        return [one["text"] for one in (await house.ask("status"))["warnings"]]
+
+    cause = "the transcriber failed: signal 9"
+    assert cause in await speak(Chat(house), "echo a", "kill -9 $$", text="with a caption")
+    await Chat(house).say("typed")
+    await speak(Chat(house), "echo ' '")
+    for command in ("status", "doctor"):
+        assert cause in (await house.cowboy(command, AGENT, identity="operator")).out
+    await speak(Chat(house), "echo words")
+    await Chat(house).say("typed")  # the turn before it has then ended
+    assert cause not in str(await list_warnings())
+
+
 async def test_a_song_with_a_caption_reaches_the_agent_as_a_file(house):
     script = (
         'cd "$CORRAL_ATTACHMENTS_DIR"; '

@@ -27,19 +27,23 @@ FACTS = ("capital", "currency", "language", "largest city")
 
 
 @contextmanager
-def model_api(respond):
+def model_api(respond, show=lambda _: (404, {})):
     """Serve `respond(body) -> (status, body[, headers])`. Yields the URL and each request's texts.
 
     The response's body is a JSON value, or bytes, or an iterator of bytes.
+    `show` responds to Ollama's `/api/show`.
     """
     requests = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self):
-            assert self.path == "/v1/chat/completions"
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            requests.append([message["content"] for message in body["messages"]])
-            status, answer, *headers = respond(body | {"headers": self.headers})
+            if self.path == "/api/show":
+                status, answer, *headers = show(body)
+            else:
+                assert self.path == "/v1/chat/completions"
+                requests.append([message["content"] for message in body["messages"]])
+                status, answer, *headers = respond(body | {"headers": self.headers})
             self.send_response(status)
             for name, value in dict(*headers).items():
                 self.send_header(name, value)
@@ -99,7 +103,7 @@ def test_a_failure_names_its_cause_on_standard_error(tmp_path):
         failed = ask(url, tmp_path, "a")
     assert (failed.returncode, failed.stdout) == (1, "")
     assert "no such model" in failed.stderr
-    assert failed.stderr.endswith(f"\ncorral-cause: {chat.NO_MODEL}\n")
+    assert failed.stderr.endswith(f"\ncorral-ran: nothing\ncorral-cause: {chat.NO_MODEL}\n")
 
 
 async def test_a_server_that_never_finishes_is_named_before_the_turn_times_out():
@@ -153,6 +157,7 @@ def test_the_room_and_the_doctor_name_the_cause(reachable):
                 notice = say.communicate()[0]
             assert "unavailable; the server asks to wait 25 minutes, until " in notice
             assert "!retry at " in notice
+            assert "may have run" in notice
             assert shell.say("hi") == "Hello."
             fail("long", chat.TOO_LONG)
             until(lambda: is_diagnosed(chat.TOO_LONG), 60, "the doctor to warn")
@@ -162,7 +167,7 @@ def test_the_room_and_the_doctor_name_the_cause(reachable):
             fail("long", chat.TOO_LONG, times=3)
             until(lambda: is_diagnosed("its last 3 runs failed"), 60, "a fault")
             until(lambda: is_diagnosed(chat.TOO_LONG), 60, "the doctor to name the length")
-            fail("key", chat.BAD_KEY)
+            fail("key", f"{chat.BAD_KEY}) Nothing ran this time.\n\nSend !retry")
             until(lambda: is_diagnosed(chat.BAD_KEY), 60, "the doctor to name the key")
             server.close()
             fail("hi", chat.UNREACHABLE)

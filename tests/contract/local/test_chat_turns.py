@@ -5,6 +5,7 @@ import base64
 import email.utils
 import json
 import random
+import socket
 import time
 import urllib.error
 import uuid
@@ -300,6 +301,52 @@ def test_the_sender_is_told_of_a_picture_that_the_model_refuses(talk, refusal):
     assert alone.startswith("(I cannot read `a.png`: ")
     assert talk.say("What is it?", respond, files={"a.png": PNG}) == f"{alone}\n\nHello."
     assert talk.remembered()[:2] == ["q0", "q1"]
+
+
+UNREAD = f"(I cannot read `a.png`: {chat.NO_PICTURES}.)\n\n"
+TEXT_ONLY = 200, {"capabilities": ["completion", "tools"]}
+
+
+@pytest.mark.parametrize(
+    ("shown", "note"),
+    [
+        ([TEXT_ONLY], UNREAD),
+        ([(502, {}), TEXT_ONLY], UNREAD),
+        ([(200, {"model_info": {"llama.block_count": 30}})], UNREAD),
+        ([(200, {"capabilities": ["completion", "vision"]})], ""),
+        ([(200, {"capabilities": ["completion"], "projector_info": {"clip.x": 1}})], ""),
+        ([(404, {}), (200, b"<html>")], f"{chat.VISION_UNKNOWN_NOTE}\n\n"),
+    ],
+)
+def test_ollama_is_asked_whether_the_model_sees_pictures(talk, shown, note):
+    answer = 200, HELLO[1] | {"system_fingerprint": "fp_ollama"}
+    responses = iter(shown)
+    with model_api(lambda _: answer, lambda _: next(responses)) as (talk.options.url, requests):
+        assert talk.say("What is it?", files={"a.png": PNG}) == f"{note}Hello."
+    assert ("base64" in str(requests[-1])) == (note != UNREAD)
+    assert ("You saw it" in talk.remembered()[0]) == (not note)
+
+
+def test_nothing_ran_only_if_no_request_can_have_reached_the_model(talk, monkeypatch):
+    def ran_nothing(*responses, text="hi"):
+        with pytest.raises(chat.ChatError) as caught:
+            talk.say(text, *responses)
+        return caught.value.nothing_ran
+
+    def fail_lookup(*_):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    assert ran_nothing(failure(429), failure(401))
+    assert not ran_nothing(failure(504), failure(401))
+    assert not ran_nothing((200, b'{"choi'), failure(401))
+    assert not ran_nothing(failure(200, code=401))
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        talk.options.url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        assert ran_nothing()
+        assert not ran_nothing(text="/clear hi")
+        monkeypatch.setattr(socket, "getaddrinfo", fail_lookup)
+        assert ran_nothing()
 
 
 def test_a_prompt_that_the_server_truncates_silently_is_marked(talk):

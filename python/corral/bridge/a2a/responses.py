@@ -153,6 +153,7 @@ def parse_task(
         actions=stopped.actions if stopped else "",
         failure=facts.failure,
         todo=facts.todo,
+        reports_progress=facts.reports_progress,
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
     if history and message.ident and history[-1] == message:

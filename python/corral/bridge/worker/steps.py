@@ -47,9 +47,10 @@ class Silence:
         self._run = run
         self._report: tuple[TaskView, str] | None = None
         self._since = datetime.now(UTC)
+        self._is_reporting = False
 
     async def describe(self, view: TaskView, age_s: float) -> str:
-        """Return a sentence if the task has not changed for a while, and otherwise nothing."""
+        """Return a sentence if an agent that reports progress has not done so for a while."""
         run, now = self._run, datetime.now(UTC)
         if self._report is None:  # the silence may be older than this lease
             with contextlib.suppress(ValueError, TypeError):
@@ -58,7 +59,11 @@ class Silence:
         elif self._report != (view, view.status_time):
             self._since = now
         self._report = view, view.status_time
-        if (now - self._since).total_seconds() < SILENT_AFTER_S:
+        if view.reports_progress is not None:
+            self._is_reporting = view.reports_progress
+        elif view.text.strip() or view.artifacts or view.todo:
+            self._is_reporting = True
+        if not self._is_reporting or (now - self._since).total_seconds() < SILENT_AFTER_S:
             return ""
         zone = await asyncio.to_thread(find_zone, (await run.read_schedule_limits()).time_zone)
         return f"{SILENT} {self._since.astimezone(zone):%H:%M %Z}."

@@ -282,7 +282,7 @@ async def finish_if_done(
         together = [*together, failure_facts(failure)]
     if reason in {Reason.TASK_FAILED, Reason.RUN_FAILED}:
         together = [*together, _explain_failure(view)]
-    if text and reason is Reason.TASK_REJECTED:
+    if text and reason is Reason.TASK_REJECTED and not view.notice:
         text = f"{DECLINED}\n\n{text}"
     await run.commit_result(
         reason,
@@ -298,7 +298,7 @@ async def finish_if_done(
 
 def _explain_failure(view: ports.TaskView) -> Change:
     """Only a notice's first line is the server's own. The agent's text so far may follow it."""
-    has_failed = view.notice in {*health.FAILED_OUTCOMES, NOT_STARTED_OUTCOME}
+    has_failed = view.notice in {*health.FAILED_OUTCOMES, NOT_STARTED_OUTCOME, a2a.UNHEARD_OUTCOME}
     cause = None
     if has_failed or view.notice in health.UNUSABLE_OUTCOMES:
         cause = (

@@ -93,7 +93,7 @@ CODES: Final[Mapping[Kind, str]] = {
     Kind(
         reason="Its sender is told, and may have caused it. A lasting cause has its own alert.",
         instead=("agent_failing", "device_unpublished"),
-    ): "events_undecryptable last_run_failed start_failed",
+    ): "events_undecryptable last_run_failed start_failed transcriber_failed",
     Kind(
         reason="TAMQ belongs to the user at the terminal, and a sender sees its message's state. "
         "A Matrix request that waits for a session is reported.",
@@ -119,7 +119,7 @@ CODES: Final[Mapping[Kind, str]] = {
         invitation_unaccepted person_unknown preset_expanded project_restricted
         command_needs_shell device_unsigned eviction_on file_exposed not_serving_here
         redis_too_old replicas_unconfirmed secret_readable sender_not_registered
-        timeout_mismatch token_in_the_clear url_invalid
+        timeout_mismatch token_in_the_clear url_invalid user_id_case
     """,
     Kind(reason="It happens in normal use, and work goes on."): """
         clock_jumped egress_denied queue_nearly_full tasks_nearly_full unit_restarting

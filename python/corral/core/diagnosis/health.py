@@ -16,6 +16,7 @@ FAILED_OUTCOMES: Final = (
 )  # fmt: skip
 # Outcomes of a run that finished without a usable reply.
 UNUSABLE_OUTCOMES: Final = ("output_invalid", "reply_blank")
+TRANSCRIBER_FAILED: Final = "transcriber_failed"  # the one warning of a daemon that `status` shows
 STATUS_FAULT_MARK: Final = " | Fault: "  # precedes each fault in a daemon's status line for systemd
 _RUN_HINT: Final = "fix the cause, and send it a message; for details, run: corral trace {}"
 

@@ -31,6 +31,7 @@ SHARED_FILES_PARAMETER: Final = "sharedFiles"  # one conversation can read the o
 IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metadata
 # In a failed task's status message, `{"outcome": …}`: its text is the server's, not the agent's.
 NOTICE_KEY: Final = "urn:corral:a2a:notice:1"
+UNHEARD_OUTCOME: Final = "audio_not_understood"  # of a notice: the agent did not get the message
 NOTHING_RAN: Final = "Nothing ran this time."  # ends a notice's first line, if that is certain
 INTERRUPTED_OUTCOMES: Final = ("interrupted", "poisoned")  # the agent may have done any part
 WORK_ENDING: Final = "There may be more."  # ends the line of a notice that lists what was done

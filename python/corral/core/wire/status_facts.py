@@ -21,6 +21,7 @@ class Failure:
     actions: str = ""  # the list of the turn's tool calls
     nothing_ran: bool = False  # true only if that is certain
     resets_at_ms: int = 0  # the end of a usage limit, if one is known
+    transcriber_failed: bool = False  # as opposed to audio that is silent or too long
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +37,10 @@ class Todo:
 class StatusFacts:
     failure: Failure | None = None
     todo: Todo | None = None
+    reports_progress: bool | None = None  # whether the running agent does; None: unknown
 
     def to_json(self) -> dict[str, object]:
-        return {name: value for name, value in asdict(self).items() if value}
+        return {name: value for name, value in asdict(self).items() if value is not None}
 
     def encode(self) -> str:
         """Return the outbox field, which is empty if nothing is known."""
@@ -62,7 +64,12 @@ def read_metadata(metadata: object) -> StatusFacts:
 def _read_facts(value: object) -> StatusFacts:
     if not isinstance(value, dict):
         return StatusFacts()
-    return StatusFacts(_read_failure(value.get("failure")), _read_todo(value.get("todo")))
+    reports_progress = value.get("reports_progress")
+    return StatusFacts(
+        _read_failure(value.get("failure")),
+        _read_todo(value.get("todo")),
+        reports_progress if isinstance(reports_progress, bool) else None,
+    )
 
 
 def _read_failure(value: object) -> Failure | None:
@@ -73,6 +80,7 @@ def _read_failure(value: object) -> Failure | None:
         actions=storable(actions) if isinstance(actions, str) else "",
         nothing_ran=value.get("nothing_ran") is True,
         resets_at_ms=_read_number(value.get("resets_at_ms"), RESET_MAX_MS),
+        transcriber_failed=value.get("transcriber_failed") is True,
     )
 
 

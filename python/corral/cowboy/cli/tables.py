@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
+from corral.core.diagnosis.health import TRANSCRIBER_FAILED
 from corral.core.text import printable as printable  # noqa: PLC0414  public here too
 
 Fields = Mapping[str, Any]
@@ -47,6 +48,11 @@ def agent_status(report: Fields) -> str:
         parts += [
             printable(f"{fault['check']}: {fault['text']}")
             for fault in report.get("daemon", {}).get("faults", ())
+        ]
+        parts += [
+            printable(f"warning: {one['check']}: {one['text']}")
+            for one in report.get("daemon", {}).get("warnings", ())
+            if one["code"] == TRANSCRIBER_FAILED
         ]
         if any(of.get("restart_pending") for of in sources):
             parts.append("A restart is pending: new turns wait.")

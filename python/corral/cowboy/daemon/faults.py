@@ -8,7 +8,7 @@ from itertools import takewhile
 from typing import Final
 
 from corral.core.diagnosis import health
-from corral.core.diagnosis.findings import Finding
+from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy.daemon.state import DaemonState
@@ -32,6 +32,7 @@ class Faults:
         self.failing: dict[str, Finding | None] = {}
         self.warnings: dict[str, Finding] = {}  # of sources with too few failures for a fault
         self._runner_warnings: list[Finding] = []
+        self._transcriber_warnings: dict[str, Finding] = {}  # by source
         self.disk: Finding | None = None
 
     async def refresh(self) -> list[Finding]:
@@ -44,12 +45,18 @@ class Faults:
             if self._done.get(source, 0) != done:
                 with contextlib.suppress(CorralError):  # the source's state reports that
                     await self._count_failed_runs(source)
+                    if getattr(engine.config.runner, "transcriber", None):
+                        await self._check_transcriber(source)
                     self._done[source] = done
         found = [*await self._read_runner_faults(), *self.failing.values(), self.disk]
         return [finding for finding in found if finding]
 
     def list_warnings(self) -> list[Finding]:
-        return [*self._runner_warnings, *self.warnings.values()]
+        return [
+            *self._runner_warnings,
+            *self.warnings.values(),
+            *self._transcriber_warnings.values(),
+        ]
 
     async def _read_runner_faults(self) -> list[Finding]:
         daemon = self._daemon
@@ -58,6 +65,23 @@ class Faults:
         report = await asyncio.to_thread(read_report, daemon.settings.runner_socket(daemon.agent))
         self._runner_warnings = report.warnings
         return report.faults
+
+    async def _check_transcriber(self, source: str) -> None:
+        """Warn from a failure until the next transcript. Typed messages prove nothing about it."""
+
+        def read(connection: sqlite3.Connection) -> list[tuple[str, bytes]]:
+            return connection.execute(SQL["latest_transcription"], (source,)).fetchall()
+
+        latest = await self._daemon.writer.submit(read)
+        self._transcriber_warnings.pop(source, None)
+        for turn_id, fault in latest:
+            if fault:
+                self._transcriber_warnings[source] = warning(
+                    f"transcriber {source}",
+                    "transcriber_failed",
+                    f"a voice note was not transcribed: {fault.decode()}",
+                    f"fix the cause, and send another; for details, run: corral trace {turn_id}",
+                )
 
     async def _count_failed_runs(self, source: str) -> None:
         def read(connection: sqlite3.Connection) -> list[tuple[str, str, str | None]]:

@@ -23,9 +23,11 @@ from corral.cowboy.domain import (
     COST_FIELD,
     EXPIRES_FIELD,
     HEARD_FIELD,
+    NOTHING_RAN_FIELD,
     REPLY_OUTCOMES,
     RESET_FIELD,
     TERMINAL,
+    TRANSCRIBER_FAILED_FIELD,
     WORK_FIELD,
     Ack,
     Kind,
@@ -38,6 +40,7 @@ from corral.cowboy.runner.protocol import (
     AGENT_BUSY,
     CHANNEL_BUSY,
     QUESTIONS_OPEN,
+    TRANSCRIPTION_OK,
     RunOutcome,
     RunPhase,
     RunResult,
@@ -72,6 +75,7 @@ class TurnMachine:
         self.config = config
         self.wakes_session = isinstance(config.runner, TamqRunner)
         self.asks_permission = isinstance(config.runner, AcpRunner)
+        self.reports_progress = isinstance(config.runner, AcpRunner) and config.progress
         self.turns = OpenTurns(repeats=self.wakes_session)
         self.echoes = isinstance(config.runner, EchoRunner)
         self.runner_up = self.echoes
@@ -281,6 +285,13 @@ class TurnMachine:
             fields[WORK_FIELD] = result.work
         if result.resets_at_ms:
             fields[RESET_FIELD] = b"%d" % result.resets_at_ms
+        if result.nothing_ran:
+            fields[NOTHING_RAN_FIELD] = b"1"
+        if result.transcription:
+            fault = "" if result.transcription == TRANSCRIPTION_OK else result.transcription[:200]
+            self.batch.extras.append((turn.row, "transcriber", fault.encode(errors="replace")))
+            if fault and outcome is Outcome.AUDIO_NOT_UNDERSTOOD:
+                fields[TRANSCRIBER_FAILED_FIELD] = b"1"
         if fields:
             self._add_reply_fields(turn, fields)
         tails = {"stdout": result.stdout_tail, "stderr": result.stderr_tail}

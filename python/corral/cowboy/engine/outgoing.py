@@ -3,11 +3,11 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from corral.core import logs
-from corral.core.wire import waits
+from corral.core.wire import status_facts, waits
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.decisions import CLOSED
 from corral.core.wire.status_facts import FACTS_FIELD, Failure, StatusFacts
@@ -18,9 +18,12 @@ from corral.cowboy.domain import (
     HEARD_FIELD,
     METADATA_FIELDS,
     NOT_RUN_OUTCOMES,
+    NOT_TRANSCRIBED,
+    NOTHING_RAN_FIELD,
     NOTICES,
     RAN_EARLIER,
     RESET_FIELD,
+    TRANSCRIBER_FAILED_FIELD,
     WORK_FIELD,
     Ack,
     Outcome,
@@ -90,13 +93,18 @@ def _format_content(turn: Turn) -> bytes | str:
         body = turn.body or b""
         return heard + b"\n\n" + body if heard else body
     notice = NOTICES[turn.outcome] if turn.outcome else ""
+    if _has_transcriber_failed(turn):
+        notice = NOT_TRANSCRIBED
     if turn.detail and turn.outcome is Outcome.APPROVAL_EXPIRED:
         notice = CLOSED.format(reason=turn.detail)
     elif turn.detail:
         notice += f" ({turn.detail})"
-    if turn.outcome in NOT_RUN_OUTCOMES and has_earlier_run(turn.starts, turn.started_at_ms):
+    is_early = _failed_before_work(turn)
+    if (is_early or turn.outcome in NOT_RUN_OUTCOMES) and has_earlier_run(
+        turn.starts, turn.started_at_ms
+    ):
         notice += f"\n\n{RAN_EARLIER}"
-    elif turn.outcome is Outcome.START_FAILED:
+    elif is_early:
         notice += f" {NOTHING_RAN}"
     notice += _format_work(turn)
     if heard:
@@ -135,9 +143,20 @@ def _describe_failure(turn: Turn) -> Failure:
     ran_earlier = has_earlier_run(turn.starts, turn.started_at_ms)
     return Failure(
         actions=fields.get(WORK_FIELD, b"").decode(errors="replace"),
-        nothing_ran=turn.outcome is Outcome.START_FAILED and not ran_earlier,
+        nothing_ran=_failed_before_work(turn) and not ran_earlier,
         resets_at_ms=int(fields.get(RESET_FIELD, 0)) or find_reset_ms(turn.detail or ""),
+        transcriber_failed=_has_transcriber_failed(turn),
     )
+
+
+def _failed_before_work(turn: Turn) -> bool:
+    """Whether the turn's last attempt is known to have done nothing."""
+    return turn.outcome is Outcome.START_FAILED or NOTHING_RAN_FIELD in (turn.reply_fields or {})
+
+
+def _has_transcriber_failed(turn: Turn) -> bool:
+    is_unheard = turn.outcome is Outcome.AUDIO_NOT_UNDERSTOOD
+    return is_unheard and TRANSCRIBER_FAILED_FIELD in (turn.reply_fields or {})
 
 
 def _format_work(turn: Turn) -> str:
@@ -279,7 +298,7 @@ class Outgoing:
         for turn, report in progress.items():
             if turn.state is State.DISPATCHED or any(report[2:3]):  # a withdrawal follows the reply
                 marker = f"{turn.id}:progress"
-                work.effects.append(Effect(marker, False, b"", progress_fields(turn, *report)))
+                work.effects.append(Effect(marker, False, b"", self._format_report(turn, *report)))
                 work.markers.append(marker)
         self.wake.set()
 
@@ -292,10 +311,18 @@ class Outgoing:
                 self._start_packet().has_phases = True
             work = self.packets[-1].work
             marker = f"{turn.id}:phase"
-            fields = [*progress_fields(turn, b"", b""), waits.PHASE_FIELD, str(phase)]
+            fields = [*self._format_report(turn, b"", b""), waits.PHASE_FIELD, str(phase)]
             work.effects.append(Effect(marker, False, b"", fields))
             work.markers.append(marker)
         self.wake.set()
+
+    def _format_report(
+        self, turn: Turn, text: bytes, activity: bytes, withdrawn: bytes = b"", facts: bytes = b""
+    ) -> list[bytes | str]:
+        """Return a progress entry whose facts say whether the agent's silence means anything."""
+        reports_progress = self._engine.machine.reports_progress
+        known = replace(status_facts.decode(facts), reports_progress=reports_progress)
+        return progress_fields(turn, text, activity, withdrawn, known.encode().encode())
 
     def _start_packet(self) -> Packet:
         packet = Packet(self._engine.machine, Settlement(self._engine.sequence))

@@ -70,6 +70,7 @@ class RunOutcome(StrEnum):
 
 
 REPLY_OUTCOMES = frozenset({RunOutcome.COMPLETED, RunOutcome.INPUT_REQUIRED, RunOutcome.FAILED})
+TRANSCRIPTION_OK = "ok"
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +95,8 @@ class RunResult:
     heard: bytes = field(default=b"", repr=False)  # begins the reply or notice to audio
     work: bytes = field(default=b"", repr=False)  # lists the tool calls of an unfinished prompt
     resets_at_ms: int = 0  # the end of the usage limit that it failed at
+    nothing_ran: bool = False  # the agent has started, but is known to have failed before any work
+    transcription: str = ""  # if a transcriber has run: `TRANSCRIPTION_OK`, or how it failed
 
     @property
     def blank(self) -> bool:
@@ -386,6 +389,8 @@ _OMITTED_IF_EMPTY = frozenset(
         "phase",
         "facts",
         "resets_at_ms",
+        "nothing_ran",
+        "transcription",
         "thread",
         "chat",
     }
@@ -461,6 +466,8 @@ def _decode_result(frame: Fields) -> RunResult:
         heard=frame.octets_or_none("heard") or b"",
         work=frame.octets_or_none("work") or b"",
         resets_at_ms=frame.number("resets_at_ms") if frame.raw("resets_at_ms") is not None else 0,
+        nothing_ran=frame.raw("nothing_ran") is True,
+        transcription=frame.text("transcription") if frame.raw("transcription") is not None else "",
     )
 
 

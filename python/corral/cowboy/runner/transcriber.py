@@ -73,7 +73,8 @@ class Transcriber:
             return Hearing(file, transcript, problem), result.stderr_tail
         if not stop.is_set():
             _log.warning("transcriber_failed", outcome=result.outcome, detail=result.detail)
-        return Hearing(file, problem=self._describe_failure(result)), result.stderr_tail
+        problem = self._describe_failure(result)
+        return Hearing(file, problem=problem, is_fault=True), result.stderr_tail
 
     async def _run(
         self, path: Path, token: str, timeout_s: float, stop: asyncio.Event

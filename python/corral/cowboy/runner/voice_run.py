@@ -15,7 +15,14 @@ from corral.cowboy.quiet import QUIET_REPLY, is_quiet_word
 from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.outcome import Cause, notice
-from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.protocol import (
+    TRANSCRIPTION_OK,
+    PrepareRequest,
+    Progress,
+    RunOutcome,
+    RunPhase,
+    RunResult,
+)
 from corral.cowboy.runner.run import ExecRun
 from corral.cowboy.runner.tasks import report_errors
 from corral.cowboy.runner.transcriber import Transcriber
@@ -42,6 +49,8 @@ class VoiceRun(BaseRun):
         super().__init__(on_over)
         self._transcriber, self._request, self._on_progress = transcriber, request, on_progress
         self._heard = b""
+        self._transcription = ""
+        self._fault_stderr = b""
         self._refusal: RunResult | None = None
         self._stop = asyncio.Event()
         self._listening: asyncio.Task[None] | None = None
@@ -89,11 +98,17 @@ class VoiceRun(BaseRun):
         deadline_s = mono_s() + transcriber.plan.timeout_s
         hearings: list[Hearing] = []
         stderr = b""
+        fault = ""
         for file in filter(audio.is_audio, files):
             if not self._stop.is_set():
                 hearing, tail = await transcriber.hear(file, deadline_s - mono_s(), self._stop)
                 hearings.append(hearing)
                 stderr = tail or stderr
+                if hearing.is_fault and not fault and not self._stop.is_set():
+                    fault = hearing.problem
+                    self._fault_stderr = tail
+        has_words = any(hearing.transcript for hearing in hearings)
+        self._transcription = fault or (TRANSCRIPTION_OK if has_words else "")
         self._listening = None
         if self._run.phase is RunPhase.FINISHED:
             self._report_result()
@@ -101,12 +116,14 @@ class VoiceRun(BaseRun):
             crashpoint(TRANSCRIBED)
             is_answer = not isinstance(self._run, ExecRun) and self._run.is_answer
             has_more = is_answer or not voice_texts.is_only_audio(self._request.prompt, files)
-            if has_more or any(hearing.transcript for hearing in hearings):
+            if has_more or has_words:
                 self._pass_on(hearings)
                 on_ready()
             else:
-                refusal = notice(RunOutcome.AUDIO_NOT_UNDERSTOOD, hearings[0].problem)
-                self._refusal = replace(refusal, stderr_tail=stderr)
+                refusal = notice(RunOutcome.AUDIO_NOT_UNDERSTOOD, fault or hearings[0].problem)
+                self._refusal = replace(
+                    refusal, stderr_tail=self._fault_stderr or stderr, nothing_ran=bool(fault)
+                )
                 self._run.end(Cause.KILL, "")
 
     def _pass_on(self, hearings: list[Hearing]) -> None:
@@ -122,6 +139,9 @@ class VoiceRun(BaseRun):
             result = self._refusal
         elif result is not None and not self._is_quiet(result):
             result = replace(result, heard=self._heard)
+        if result is not None:
+            stderr = result.stderr_tail or self._fault_stderr
+            result = replace(result, transcription=self._transcription, stderr_tail=stderr)
         self._finish(result)
 
     def _is_quiet(self, result: RunResult) -> bool:

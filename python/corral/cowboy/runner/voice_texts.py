@@ -26,6 +26,7 @@ class Hearing:
     file: Attachment
     transcript: str = ""
     problem: str = ""
+    is_fault: bool = False  # the problem is the transcriber's
 
 
 def clean_transcript(output: bytes) -> str:

@@ -14,8 +14,9 @@ SELECT 1 FROM turn_extras WHERE turn = ? AND name = 'report';
 -- name: output_tails
 SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('stderr', 'stdout');
 
+-- `transcriber` says how the turn's transcriber failed, and is empty if it has worked.
 -- name: drop_content
-DELETE FROM turn_extras WHERE turn = ? AND name NOT IN ('stderr', 'stdout');
+DELETE FROM turn_extras WHERE turn = ? AND name NOT IN ('stderr', 'stdout', 'transcriber');
 
 -- A held turn keeps the tombstones after it, but must not keep their output.
 -- name: purge_output

@@ -44,3 +44,9 @@ SELECT turn_id, outcome, detail FROM turns
 WHERE source_id = (SELECT id FROM sources WHERE name = ?) AND incarnation > 0
   AND outcome IN (SELECT value FROM json_each(?))
 ORDER BY incarnation DESC, entry DESC LIMIT ?;
+
+-- name: latest_transcription
+-- CROSS JOIN makes SQLite walk the few extras instead of the turns.
+SELECT t.turn_id, e.value FROM turn_extras e CROSS JOIN turns t ON t.id = e.turn
+WHERE e.name = 'transcriber' AND t.source_id = (SELECT id FROM sources WHERE name = ?)
+ORDER BY e.turn DESC LIMIT 1;

@@ -29,6 +29,8 @@ WITH marked AS (
            WHEN outcome IN ('completed', 'input_required') THEN 'answered'
            WHEN outcome IN ('interrupted', 'poisoned', 'reply_lost') THEN 'unknown'
            WHEN outcome IN ('cancelled', 'abandoned') THEN 'cancelled'
+           WHEN outcome = 'audio_not_understood' AND EXISTS (
+             SELECT 1 FROM turn_extras WHERE turn = marked.id AND name = 'transcriber') THEN 'failed'
            WHEN outcome IN ('content_too_large', 'metadata_invalid', 'kind_unknown',
                             'attachments_invalid', 'approval_expired', 'not_steered',
                             'audio_not_understood') THEN 'refused'

@@ -10,7 +10,6 @@ library. To start your own agent, copy it, run it with Corral's Python, and read
 """
 
 import argparse
-import base64
 import contextlib
 import http.client
 import io
@@ -23,8 +22,8 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NoReturn
@@ -34,7 +33,7 @@ if not __package__ and Path(__file__).resolve().match("corral/local/agents/chat.
     sys.path.insert(0, str(Path(__file__).resolve().parents[3]))  # run by its path, with -IS
 
 from corral.cowboy.system_prompt import SYSTEM_VARIABLE
-from corral.local.agents.chat_encodings import decode_text
+from corral.local.agents.chat_encodings import decode_text  # noqa: F401  released here
 from corral.local.agents.chat_history import (
     HISTORY_MAX_CHARS,  # noqa: F401  released here
     Exchange,
@@ -43,21 +42,27 @@ from corral.local.agents.chat_history import (
     find_files,
     trim,
 )
+from corral.local.agents.chat_message import (
+    PICTURE_MAX_BYTES,  # noqa: F401  released here
+    TEXT_FILE_MAX_BYTES,  # noqa: F401  released here
+    Content,
+    Message,
+    read_message,
+)
 from corral.local.agents.chat_reasoning import remove_reasoning
 from corral.local.agents.chat_tokens import count_cached, count_tokens_min, is_context_size
+from corral.local.agents.chat_vision import locate_description, read_vision
 from corral.local.agents.chat_waits import format_wait, parse_retry_after
 
 CONTEXT_MIN_TOKENS = 500  # a smaller count may be only the uncached part of a prompt
 RESPONSE_MAX_BYTES = 8 * 1024 * 1024
-TEXT_FILE_MAX_BYTES = 256 * 1024
-PICTURE_MAX_BYTES = 8 * 1024 * 1024
 TIMEOUT_DEFAULT_S = 600  # if started by hand
 RETRY_BRIEFLY_S = 3  # for an error that seldom passes
 RETRY_BUSY_S = 90  # most rate limits count per minute
 RETRY_AFTER_MAX_S = 60  # a longer wait ends the turn, so that the sender learns of it
 BACKOFF_MAX_S = 8
+DESCRIPTION_TIMEOUT_S = 10
 
-Content = str | list[dict[str, Any]]
 
 # ---- failures -----------------------------------------------------------------------------------
 
@@ -96,6 +101,7 @@ _NO_MODEL = (
     r"model.{0,120}not.(found|exist)|(unknown|invalid|no such|not a valid).model"
     r"|no models? loaded|no endpoints found"
 )
+_REFUSALS = (301, 307, 308, 400, 401, 402, 403, 404, 405, 407, 413, 415, 422, 429)
 _ANY = range(1000)
 # The HTTP statuses, a pattern for the server's text, the cause, and how long to retry.
 # The first match wins. Servers disagree on statuses: a full context can be 400, 413 or 500.
@@ -131,6 +137,7 @@ class ChatError(Exception):
     detail: str = ""
     retry_for_s: float = 0
     retry_after_s: float = 0  # the delay that the server asks for
+    nothing_ran: bool = False  # the request was not sent, or the server refused it
 
     def describe(self) -> str:
         """Add the wait to the cause. The bridge reads its end, and offers `!retry at` for it."""
@@ -264,18 +271,26 @@ def read_time_limit_s() -> float:
 
 
 def post(url: str, body: bytes, timeout_s: float) -> object:
-    """Send one request, and return the parsed response. Raises `ChatError`."""
+    """Send one chat request, and return the parsed response. Raises `ChatError`."""
+    return _post_json(url, body, timeout_s, endpoint)
+
+
+def _post_json(url: str, body: bytes, timeout_s: float, locate: Callable[[str], str]) -> object:
     headers = {"Content-Type": "application/json", "User-Agent": "corral-chat"}
     if key := read_key():
         if not key.isascii():
-            raise ChatError(BAD_KEY, "OPENAI_API_KEY has characters that no key has")
+            raise ChatError(
+                BAD_KEY, "OPENAI_API_KEY has characters that no key has", nothing_ran=True
+            )
         headers["Authorization"] = f"Bearer {key}"
     try:
-        request = urllib.request.Request(endpoint(url), body, headers)  # noqa: S310
+        request = urllib.request.Request(locate(url), body, headers)  # noqa: S310
         with build_opener(url).open(request, timeout=timeout_s) as response:
             data = response.read(RESPONSE_MAX_BYTES + 1)
     except urllib.error.HTTPError as error:
         raise read_http_error(error) from error
+    except urllib.error.URLError as error:  # urllib raises it only until the request is sent
+        raise ChatError(UNREACHABLE, str(error), RETRY_BRIEFLY_S, nothing_ran=True) from error
     except TimeoutError as error:
         raise ChatError(TIMED_OUT) from error
     except (ValueError, http.client.InvalidURL) as error:
@@ -311,6 +326,8 @@ def read_http_error(error: urllib.error.HTTPError) -> ChatError:
     if isinstance(body, dict):
         body = body.get("error") or body
     failure = classify_error(error.code, body)
+    is_refused = error.code in _REFUSALS and failure.cause != FILTERED
+    failure.nothing_ran = is_refused or failure.cause == LOADING
     retry_after = error.headers.get("Retry-After", "")
     failure.retry_after_s = parse_retry_after(retry_after, error.headers.get("Date", ""))
     if error.code == 402 and failure.retry_after_s > 0:  # credit that running requests still hold
@@ -324,6 +341,21 @@ class Model:
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
         self._deadline = time.monotonic() + read_time_limit_s()
+        self.requests_run = 0  # those that may have reached the model
+
+    def check_vision(self) -> bool | None:
+        """Ask the server whether the model can see pictures. None if it does not say."""
+        body = json.dumps({"model": self._options.model}).encode()
+        timeout_s = max(min(DESCRIPTION_TIMEOUT_S, (self._deadline - time.monotonic()) / 4), 0.1)
+        try:
+            description = _post_json(
+                self._options.url, body, timeout_s, lambda url: locate_description(endpoint(url))
+            )
+        except ChatError as error:
+            if error.cause == TIMED_OUT and error.__cause__ is None:  # the turn's own timeout
+                raise
+            return None
+        return read_vision(description)
 
     def _send(
         self, history: list[Exchange], content: Content, timeout_s: float, **limits: int
@@ -333,7 +365,13 @@ class Model:
         messages += [{"role": role, "content": old[role]} for old in history for role in roles]
         messages.append({"role": "user", "content": content})
         body = {"model": self._options.model, "messages": messages, "stream": False, **limits}
-        response = post(self._options.url, json.dumps(body).encode(), max(timeout_s, 0.1))
+        self.requests_run += 1
+        try:
+            response = post(self._options.url, json.dumps(body).encode(), max(timeout_s, 0.1))
+        except ChatError as error:
+            if error.nothing_ran:
+                self.requests_run -= 1
+            raise
         return read_answer(response, join_text(content))
 
     def request(self, history: list[Exchange], content: Content) -> Answer:
@@ -400,84 +438,6 @@ class Model:
         return longer.input_tokens == read
 
 
-# ---- attachments --------------------------------------------------------------------------------
-
-_PICTURE = re.compile(
-    rb"(?P<png>\x89PNG\r\n)|(?P<jpeg>\xff\xd8\xff)|(?P<gif>GIF8[79]a)|(?P<webp>RIFF.{4}WEBP)",
-    re.DOTALL,
-)
-
-
-@dataclass
-class Message:
-    """The sender's text and files. Each file is in one of the dictionaries, by its name."""
-
-    prompt: str
-    sender: str = ""  # only in a group
-    texts: dict[str, str] = field(default_factory=dict)
-    pictures: dict[str, str] = field(default_factory=dict)  # data URLs
-    unread: dict[str, str] = field(default_factory=dict)  # the reasons
-
-    def add_file(self, path: Path) -> None:
-        with path.open("rb") as file:
-            data = file.read(PICTURE_MAX_BYTES + 1)
-        picture = _PICTURE.match(data)
-        if picture and len(data) > PICTURE_MAX_BYTES:
-            self.unread[path.name] = f"it is larger than {PICTURE_MAX_BYTES // 1024**2} MiB"
-        elif picture:
-            encoded = base64.b64encode(data).decode()
-            self.pictures[path.name] = f"data:image/{picture.lastgroup};base64,{encoded}"
-        elif (text := decode_text(data)) is None:
-            self.unread[path.name] = "I understand only text files, and PNG, JPEG, GIF and WebP"
-        elif len(data) > TEXT_FILE_MAX_BYTES:
-            self.unread[path.name] = f"it is larger than {TEXT_FILE_MAX_BYTES // 1024} KiB"
-        else:
-            self.texts[path.name] = text
-
-    def drop_pictures(self, reason: str) -> None:
-        self.unread |= dict.fromkeys(self.pictures, reason)
-        self.pictures = {}
-
-    @property
-    def is_unreadable(self) -> bool:
-        """Whether nothing is left for the model. A file without a caption has its name as text."""
-        if self.texts or self.pictures or not self.unread:
-            return False
-        names = {"", *self.unread, *(Path(name).stem for name in self.unread)}
-        return re.sub(r"[^\w.-]", "_", self.prompt.strip()).lstrip(".-") in names
-
-    def format_text(self, about_pictures: str) -> str:
-        parts = [f"Message from {self.sender}:\n{self.prompt}" if self.sender else self.prompt]
-        for name, text in self.texts.items():
-            parts.append(f"[Attached file {name}]\n{text}\n[End of {name}]")
-        parts += [f"[Attached picture {name}. {about_pictures}]" for name in self.pictures]
-        parts += [f"[You cannot see the attached {name}. Do not guess.]" for name in self.unread]
-        return "\n\n".join(filter(None, parts))
-
-    def format_content(self) -> Content:
-        text = self.format_text("If you cannot see it, say so.")  # a server may drop it silently
-        parts = [{"type": "image_url", "image_url": {"url": url}} for url in self.pictures.values()]
-        return [{"type": "text", "text": text}, *parts] if parts else text
-
-    def list_notes(self) -> list[str]:
-        return [f"(I cannot read `{name}`: {reason}.)" for name, reason in self.unread.items()]
-
-
-def read_message(prompt: str) -> Message:
-    sender = os.environ.get("CORRAL_SENDER", "") if os.environ.get("CORRAL_GROUP") else ""
-    message = Message(prompt, sender)
-    directory = os.environ.get("CORRAL_ATTACHMENTS_DIR")
-    transcribed = os.environ.get("CORRAL_AUDIO_FILES", "").split()  # the prompt has their words
-    for path in sorted(Path(directory).iterdir()) if directory else ():
-        if path.name in transcribed:
-            continue
-        try:
-            message.add_file(path)
-        except OSError:
-            message.unread[path.name] = "it could not be opened"
-    return message
-
-
 # ---- the history --------------------------------------------------------------------------------
 
 
@@ -530,6 +490,7 @@ FILTER_NOTE = "(The model server's content filter cut off this answer.)"
 PARTLY_READ_NOTE = "(The prompt is too long for the model's context: it read only a part.)"
 UNSEEN_NOTE = "(I answered without {}: it no longer fits in the model's context.)"
 DROPPED_NOTE = "(The history no longer has room for {}. Send it again to ask more about it.)"
+VISION_UNKNOWN_NOTE = "(The server does not say whether the model sees pictures. It may guess.)"
 DAMAGED_NOTE = "(The saved history was damaged, so this is a new conversation.)"
 _PICTURE_REASONS = {
     NO_PICTURES: NO_PICTURES,
@@ -556,10 +517,19 @@ def run_command(prompt: str, model: str, history: list[Exchange]) -> str | None:
 
 
 def ask(model: Model, history: list[Exchange], message: Message) -> tuple[Answer, list[Exchange]]:
-    """Ask with the pictures, and if the server refuses that, without them."""
+    """Ask with the pictures, or without them if the model cannot see or the server refuses."""
+    can_see = model.check_vision() if message.pictures else None
+    if can_see is False:
+        message.drop_pictures(NO_PICTURES)
     if message.pictures:
         try:
-            return model.answer(history, message.format_content())
+            answer, fitted = model.answer(history, message.format_content())
+            if answer.is_ollama and can_see is None:  # it may have been starting
+                can_see = model.check_vision()
+                message.may_be_unseen = can_see is None
+            if can_see is not False:
+                return answer, fitted
+            message.drop_pictures(NO_PICTURES)
         except ChatError as error:
             if error.cause not in _PICTURE_REASONS or error.retry_after_s > RETRY_AFTER_MAX_S:
                 raise
@@ -591,6 +561,9 @@ def converse(
             return "\n\n".join(notes), None
         raise ChatError(NO_ROOM if answer.is_cut else BLANK)
     user = message.format_text("You saw it for your next answer only.")
+    if message.may_be_unseen:
+        user = message.format_text("You may not have seen it. Do not guess.")
+        notes.append(VISION_UNKNOWN_NOTE)
     exchange = {"user": user, "assistant": text, "read": "all"}
     if answer.input_tokens:
         read, written = answer.input_tokens, answer.output_tokens
@@ -626,7 +599,12 @@ def run_turn(options: argparse.Namespace, prompt: str) -> str:
     if text := run_command(prompt, options.model, history):
         return "\n\n".join([*notes, text])
     seen = list(history)
-    text, exchange = converse(Model(options), seen, read_message(prompt))
+    model = Model(options)
+    try:
+        text, exchange = converse(model, seen, read_message(prompt))
+    except ChatError as error:
+        error.nothing_ran = not (model.requests_run or clear)  # now of the whole turn
+        raise
     if not (path and exchange):
         return "\n\n".join([*notes, text])
     kept = [*seen, exchange]
@@ -685,7 +663,8 @@ def main() -> None:
         text = run_turn(options, prompt)
     except ChatError as error:
         detail = error.detail.replace(key, "[key]") if (key := read_key()) else error.detail
-        sys.exit(f"{options.url}: {detail or error.cause}\ncorral-cause: {error.describe()}")
+        ran = "corral-ran: nothing\n" if error.nothing_ran else ""
+        sys.exit(f"{options.url}: {detail or error.cause}\n{ran}corral-cause: {error.describe()}")
     except OSError as error:
         sys.exit(f"{error}\ncorral-cause: cannot read or save the conversation; ask the operator")
     finally:

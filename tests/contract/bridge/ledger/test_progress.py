@@ -114,6 +114,7 @@ async def test_a_cross_on_the_message_cancels(chat, status):
 @pytest.mark.parametrize("room", [DIRECT, ROOM])
 async def test_silence_is_named_until_it_ends(chat, status, monkeypatch, room):
     monkeypatch.setattr(steps, "SILENT_AFTER_S", 0.2)
+    status["reports_progress"] = True
     await chat.start(**FAST, time_zone="Asia/Tokyo")
     await chat.write("@scout task inf done", room=room)
     assert (await chat.wait_for_post(steps.SILENT, room))["content"]["body"].endswith(" JST.")
@@ -121,6 +122,21 @@ async def test_silence_is_named_until_it_ends(chat, status, monkeypatch, room):
     status["status_time"] = "later"
     edits = await chat.wait_for(lambda: chat.server.timeline(room, seen), "an edit")
     assert edits[0]["content"]["m.new_content"]["body"] == PLACEHOLDER
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize(
+    ("reports", "text", "is_named"), [(False, "Heard", False), (None, "", False), (None, "a", True)]
+)
+async def test_silence_needs_an_agent_that_reports(
+    chat, status, monkeypatch, reports, text, is_named
+):
+    monkeypatch.setattr(steps, "SILENT_AFTER_S", 0)
+    status.update(reports_progress=reports, text=text)
+    await chat.start(**FAST)
+    await chat.write("task inf done", room=DIRECT)
+    message = await chat.wait_for_post(PLACEHOLDER, DIRECT)
+    assert (steps.SILENT in message["content"]["body"]) == is_named
 
 
 @pytest.mark.parametrize("why", ["early", "bridged", "off", "rate"])

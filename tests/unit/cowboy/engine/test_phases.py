@@ -105,6 +105,8 @@ def test_an_answer_passes_a_full_backlog_of_newcomers():
     ("outcome", "detail", "fields", "failure"),
     [
         ("start_failed", "", {}, Failure(nothing_ran=True)),
+        ("exit_nonzero", "", {"nothing_ran": True}, Failure(nothing_ran=True)),
+        ("audio_not_understood", "", {"transcription": "slow"}, Failure(transcriber_failed=True)),
         ("agent_error", "", {"work": b"Ran.", "resets_at_ms": 7}, Failure("Ran.", resets_at_ms=7)),
         (
             "exit_nonzero",
@@ -126,4 +128,4 @@ def test_progress_and_notices_carry_their_facts(outcome, detail, fields, failure
     world.talk()
     world.settle_all()
     sent = [decode(one["corral_facts"]) for one in world.redis.outbox]
-    assert sent == [todo, StatusFacts(failure)]
+    assert sent == [StatusFacts(todo=todo.todo, reports_progress=True), StatusFacts(failure)]

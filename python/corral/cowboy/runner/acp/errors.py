@@ -4,7 +4,7 @@ import re
 from datetime import UTC, datetime
 from typing import Any
 
-from corral.core.wire.usage_limits import describe_limit
+from corral.core.wire.usage_limits import describe_limit, find_reset
 from corral.cowboy.runner.acp.reset_times import read_reset
 from corral.cowboy.runner.protocol import RunOutcome
 from corral.cowboy.shapes import as_object
@@ -89,6 +89,11 @@ def describe_cause(error: str, agent_name: str) -> str | None:
         if re.search(pattern, error[:4096], re.IGNORECASE):
             return describe_login(agent_name) if cause == LOGIN else cause
     return None
+
+
+def is_known_cause(detail: str) -> bool:
+    """Whether an error says why the agent could not use its model."""
+    return detail in _CAUSES.values() or detail.startswith(LOGIN) or bool(find_reset(detail))
 
 
 def describe_failure(method: str) -> str:

@@ -6,12 +6,15 @@ from enum import Enum, auto
 from typing import Any, Literal
 
 from corral.core.wire import chats
-from corral.cowboy.runner.acp.errors import AgentError
+from corral.cowboy.runner.acp.errors import AgentError, is_known_cause
 from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.questions.allowances import Allowances
 from corral.cowboy.runner.acp.questions.approvals import Permission, find_plan
 from corral.cowboy.runner.acp.questions.open_questions import Question
 from corral.cowboy.runner.protocol import PrepareRequest
+from corral.cowboy.shapes import read_text
+
+_OUTPUTS = ("agent_message_chunk", "agent_thought_chunk", "tool_call", "tool_call_update", "plan")
 
 
 class State(Enum):
@@ -50,6 +53,7 @@ class Prompt:
     own_cycle: Literal["possible", "ended", "none"] = "none"
     turn: str = ""  # the one that sent it
     is_steered: bool = False  # it was sent a correction
+    outputs: int = 0  # the updates that come from a model
 
     @property
     def is_running(self) -> bool:
@@ -63,6 +67,16 @@ class Prompt:
     @property
     def is_uncollected(self) -> bool:
         return self.state is State.UNCOLLECTED
+
+    @property
+    def has_failed_before_work(self) -> bool:
+        """Whether the agent could not use its model, and has reported nothing but that error."""
+        if not isinstance(self.result, AgentError) or not is_known_cause(self.result.detail):
+            return False
+        text = read_text(self.last_chunk).strip()
+        if text and text in self.result.diagnosis:
+            return self.outputs == 1
+        return self.outputs == 0
 
     def mark_sent(self) -> None:
         """Start on the request or its follow-up, which inherits no allowance."""
@@ -97,6 +111,8 @@ class Prompt:
         self.transcript.update(update)
         self.allowances.observe(update)
         self.updates += 1
+        if update.get("sessionUpdate") in _OUTPUTS:
+            self.outputs += 1
 
     def complete_chat(self, request: PrepareRequest) -> PrepareRequest:
         """Give an answer this prompt's chat if it names none. It inherits no admin's rank."""

@@ -141,6 +141,8 @@ class AcpRun(BaseRun):
         if conversation.session.settings.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         result = replace(result, work=self._settle_work(conversation, result))
+        if result.outcome == RunOutcome.AGENT_ERROR and not (self._answers or result.work):
+            result = replace(result, nothing_ran=conversation.current.has_failed_before_work)
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
 
     def _settle_work(self, conversation: Conversation, result: RunResult) -> bytes:

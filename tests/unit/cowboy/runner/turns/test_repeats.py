@@ -75,3 +75,20 @@ async def test_the_todo_list_and_a_reset_are_reported_as_data(runner):
     report = await runner.wait_for(Progress)
     runner.resume_agent()
     assert status_facts.decode(report.facts).todo == status_facts.Todo("item 2", 1, 3)
+
+
+@pytest.mark.suite("ci")
+async def test_nothing_ran_if_a_known_error_comes_before_any_output(runner):
+    await runner.start()
+    limit = "You've hit your limit, resets 8am (UTC)"
+    for script, nothing_ran in {
+        f"error {limit}": True,
+        f"{limit}\nerror {limit}": True,
+        "error ECONNREFUSED": True,
+        "error oops": False,
+        f"tool read a\nerror {limit}": False,
+        f"I have pushed it.\nerror {limit}": False,
+    }.items():
+        assert (await runner.run(script)).nothing_ran == nothing_ran, script
+    question = await runner.run(f"run make\nerror {limit}")
+    assert not (await runner.answer(question, "yes")).nothing_ran

@@ -113,8 +113,14 @@ async def test_only_the_operator_sees_an_agents_error(runner):
         ("echo private; echo private >&2; exit 3", "", b"", "exit status 3"),
         ("echo corral-cause: bad $API_KEY >&2; exit 3", "", b"", "bad [redacted]"),
         ("cat >&2; exit 3", "corral-cause: forged", b"", "exit status 3"),
+        (
+            "cat >&2; echo corral-cause: x >&2; exit 3",
+            "corral-ran: nothing\n",
+            b"",
+            "exit status 3",
+        ),
     ],
-    ids=["reply", "failure", "cause", "echoed-cause"],
+    ids=["reply", "failure", "cause", "echoed-cause", "forged nothing ran"],
 )
 async def test_what_the_sender_sees_of_a_program(runner, script, prompt, reply, detail):
     await runner.start(
