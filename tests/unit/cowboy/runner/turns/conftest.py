@@ -39,6 +39,7 @@ class Runner:
         self._starter = None
         (folder / "decisions").touch()
         os.mkfifo(folder / "continue")
+        self.gate = os.open(folder / "continue", os.O_RDWR)
 
     async def start(
         self, *, late_output=False, late_per_hour_max=60, env_files=(), directory=None, **settings
@@ -112,7 +113,8 @@ class Runner:
         return await self.run(text, approval=question.approval.encode(), **fields)
 
     def resume_agent(self):
-        (self.folder / "continue").write_bytes(b"")
+        """Never block the loop: the agent may need a response before it pauses."""
+        os.write(self.gate, b"\n")
 
     async def continue_late(self):
         """Let the agent run the steps after `end`, and return its first output."""
@@ -129,4 +131,5 @@ async def runner(tmp_path, blockbuster, monkeypatch):
     made = Runner(tmp_path)
     yield made
     await made.stop()
+    os.close(made.gate)
     resource.setrlimit(resource.RLIMIT_NOFILE, limits)

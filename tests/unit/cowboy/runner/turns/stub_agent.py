@@ -33,6 +33,7 @@ MODES = ("default", "plan", "acceptEdits", "yolo")
 OPTIONS = ("allow_always", "allow_once", "reject_once")
 
 session = {"mode": "default", "sessionId": os.urandom(4).hex()}
+backlog = []
 
 
 def send(**message):
@@ -71,7 +72,17 @@ def ask_async(title):
 
 
 def receive(key, value):
-    return next(one for one in map(json.loads, sys.stdin) if one.get(key) == value)
+    """Wait for a message. Requests that arrive before it are kept."""
+    for message in backlog:
+        if message.get(key) == value:
+            backlog.remove(message)
+            return message
+    for message in map(json.loads, sys.stdin):
+        if message.get(key) == value:
+            return message
+        if "method" in message:
+            backlog.append(message)
+    sys.exit()
 
 
 def ask(call, names=OPTIONS):
@@ -136,8 +147,8 @@ def run_step(line, request_id):  # noqa: PLR0912  one branch for each step
             # Messages that arrive with the response would still count as the prompt's.
             run_step("pause", request_id)
         case "pause":
-            with open(os.environ["CONTINUE"]) as fifo:  # noqa: PTH123
-                fifo.read()
+            with open(os.environ["CONTINUE"], "rb", buffering=0) as fifo:  # noqa: PTH123
+                fifo.read(1)
         case _:
             say(line)
 
@@ -174,5 +185,5 @@ def handle(request):
 
 
 if __name__ == "__main__":
-    for message in sys.stdin:
-        handle(json.loads(message))
+    while True:
+        handle(receive("jsonrpc", "2.0"))

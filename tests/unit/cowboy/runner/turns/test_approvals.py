@@ -121,7 +121,7 @@ async def test_a_late_question_is_for_the_person_who_started_the_work(runner):
 async def test_without_late_output_a_request_between_turns_is_denied(runner):
     await runner.start(permissions="allow")
     await runner.say(f"end\n{ASK}")
-    (runner.folder / "continue").write_bytes(b"")
+    runner.resume_agent()
     assert await until_true(lambda: runner.decisions, WAIT_S, "a response") == ["reject_once"]
 
 

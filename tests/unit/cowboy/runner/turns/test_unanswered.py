@@ -63,7 +63,7 @@ async def test_the_next_runner_closes_a_killed_runners_question(runner, tmp_path
 @pytest.mark.suite("ci")
 async def test_the_question_of_an_agent_that_exits_is_closed(runner):
     await runner.start()
-    question = await runner.run(f'sh (cat "$CONTINUE"; kill $PPID) >/dev/null 2>&1 &\n{ASK}')
+    question = await runner.run(f'sh (read _ <"$CONTINUE"; kill $PPID) >/dev/null 2>&1 &\n{ASK}')
     runner.resume_agent()
     assert await collect_reason(runner, question) == unanswered.EXITED
 
