@@ -330,7 +330,7 @@ class _Builder:
             if names := [name for name in found if not self._is_copied(name)]:
                 absent.append(f"{kind} ({_format_names(names, len(names))})")
         if self._source.is_shallow:
-            absent.append("older history (the source is shallow)")
+            absent.append("older history (the original is shallow)")
         has_lfs = self._source.has_lfs_files or self._source.get("filter.lfs.smudge")
         if "filter=lfs" in self._read(".gitattributes") and not has_lfs:
             absent.append("the content of Git LFS files")
