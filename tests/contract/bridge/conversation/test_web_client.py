@@ -1,6 +1,6 @@
 """Hydrogen in Chromium: a direct message, a code answer and a question. The agent is scripted.
 
-`CORRAL_SCREENSHOT=docs/images/conversation.png` renews the picture in the manual.
+`CORRAL_SCREENSHOT=FILE.png` keeps a picture of the chat.
 """
 
 import asyncio
