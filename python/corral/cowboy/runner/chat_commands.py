@@ -9,6 +9,7 @@ MODEL: Final = "model"
 EFFORT: Final = "effort"
 MODE: Final = "mode"
 USAGE: Final = "usage"
+DIFF: Final = "diff"
 COMMAND_MAX_BYTES: Final = 1024
 
 
@@ -26,6 +27,7 @@ COMMANDS: Final = {
     EFFORT: Command("!effort", needs_agent=True),
     MODE: Command("!mode", needs_agent=True),
     USAGE: Command("!usage"),
+    DIFF: Command("!diff"),
 }
 
 _CLEAR = re.compile(rf"(?i)(\s*{COMMANDS[CLEAR].spelling}(\s+|\Z))+".encode())

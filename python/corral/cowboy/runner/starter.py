@@ -14,6 +14,7 @@ from corral.core.wire.steering import STEER_ID
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
+from corral.cowboy.runner.chat_commands import DIFF
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.outcome import FOLDER_MISSING
@@ -22,6 +23,7 @@ from corral.cowboy.runner.plan import (
     EchoPlan,
     ExecPlan,
     MetadataError,
+    OutputRules,
     Plan,
     TamqPlan,
     agent_environment,
@@ -47,6 +49,7 @@ if TYPE_CHECKING:
 RUNS_MAX = 1024
 FDS_PER_RUN = 6
 FDS_RESERVED = 64
+NO_DIFF = b"`!diff` is not supported by this agent. It needs a coding agent that runs over ACP."
 
 _log = logs.get("cowboy.runner")
 
@@ -187,6 +190,10 @@ class Starter:
                 case EchoPlan():
                     self._store.save(record)
                     return Started(EchoRun(plan, request.prompt, on_over), record)
+                case _ if request.order.command == DIFF and request.approval in (None, STEER_ID):
+                    diff = self._prepare_diff(request, on_over)
+                    self._store.save(record)
+                    return Started(diff, record)
                 case TamqPlan() if self._launcher.sandbox:
                     raise RefusedError(LIVE_SESSION)
                 case TamqPlan():
@@ -225,6 +232,15 @@ class Starter:
         record = self._launcher.record(turn, attempt, secrets.token_hex(16))
         self._store.save(record)
         return Started(TamqRun(plan, request, on_over), record)
+
+    def _prepare_diff(self, request: PrepareRequest, on_over: Callable[[], None]) -> "Run":
+        if pool := self._pools.get(request.source):
+            from corral.cowboy.runner.acp.diff_run import DiffRun
+
+            self._reload_variables()  # their secrets must stay out of the patch
+            return DiffRun(pool, request, on_over)
+        rules = OutputRules(envelope=False, reply_max_bytes=len(NO_DIFF))
+        return EchoRun(EchoPlan(rules), NO_DIFF, on_over)
 
     def _needs_voice_run(self, plan: ExecPlan | AcpPlan, request: PrepareRequest) -> bool:
         """Without a transcriber, only a program's reply in a chat gets a remark from here."""

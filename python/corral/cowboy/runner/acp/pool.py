@@ -73,6 +73,7 @@ class Pool:
         self._scope, self._activity = f"{agent}.{source}", activity or Activity()
         directory = channels / f"checkouts-{agent}" / source
         self._checkouts = Checkouts(plan, directory, launcher, self._is_busy, self._vacate)
+        self.git = self._checkouts.git
         self._projects = Projects(plan, self._checkouts, agent)
         self._retention = Retention(agent, source, channels, self._has_process, self._has_work)
         self._sweeper: asyncio.Task[None] | None = None
@@ -99,6 +100,11 @@ class Pool:
 
     def find_conversation(self, session: str) -> Conversation | None:
         return self._open.get(session)
+
+    def locate_workplace(self, request: PrepareRequest) -> Workplace:
+        """Return where the request would run. Nothing is created."""
+        channel = Channel(self._channels, request.session, self._scope)
+        return Workplace(self.plan, channel, self._projects.locate(channel, request))
 
     def refusal(self, request: PrepareRequest) -> str | None:
         """Return the refusal if the channel is occupied or no process can be freed, else None."""

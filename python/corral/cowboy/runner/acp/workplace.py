@@ -15,6 +15,7 @@ from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
 from corral.cowboy.runner.acp.workspaces.manifests import Manifest, read_manifest
 from corral.cowboy.runner.acp.workspaces.projects import DESCRIPTION_RECORD, Location, Projects
 from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
+from corral.cowboy.runner.acp.workspaces.working_tree import record_start
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
@@ -67,9 +68,12 @@ class Workplace:
         self._project = plan.projects.get(self.location.project)
         channels = Path(os.path.realpath(channel.directory.parent))
         root = Path(os.path.realpath(self.directory))
-        if self.location.branch or self.directory == channel.directory:
+        self.is_private = bool(self.location.branch) or self.directory == channel.directory
+        if self.is_private:
             # Not through the directory itself, which the agent can replace with a link.
             root = channels / self.directory.relative_to(channel.directory.parent)
+        self.root = root
+        self.channels = channels
         self.provenance = Provenance(channel, root, channels, activity or Activity())
         self.workspace: Workspace | None = None
         if plan.linked_files != "ignore":
@@ -149,8 +153,7 @@ class Workplace:
                 transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
         note = await self._projects.prepare(self.channel, self.location)
         if self.location.branch:
-            self._load_manifest()
-            transcript.add_private_texts(self._manifest.copied.values())
+            self._load_manifest(transcript)
         description = self.channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
         if description and self._described_in is not transcript:
             transcript.add_remark(f"({description})")
@@ -160,7 +163,17 @@ class Workplace:
         ended = self._projects.record(self.channel, self.location)
         if ended:
             transcript.add_paragraph("Started a new conversation.")
+        if not self.is_private:
+            await record_start(self._projects.git, self.channel, self.root)
         return ended
+
+    def restore_rules(self, transcript: Transcript, hidden: list[Path]) -> None:
+        """Load what decides which files may be sent, without starting the agent."""
+        self.provenance.restore()
+        if self.location.branch:
+            self._load_manifest(transcript)
+        if self.workspace is not None:
+            self.workspace.hidden = hidden
 
     def take_notes(self) -> str:
         """Return what the agent must be told before its next prompt, if anything."""
@@ -176,11 +189,12 @@ class Workplace:
                 lineage.write_holding(self.location.project, self._holding)
         return "\n\n".join(filter(None, notes))
 
-    def _load_manifest(self) -> None:
+    def _load_manifest(self, transcript: Transcript) -> None:
         manifest = read_manifest(self.directory)
         if manifest.note and manifest != self._manifest:
             self._introduction.append(_CLONE_FOR_AGENT.format(note=manifest.note))
         self._manifest = manifest
+        transcript.add_private_texts(manifest.copied.values())
         if self.workspace is not None:
             self.workspace.copied = [Path(name) for name in manifest.copied]
 

@@ -81,6 +81,20 @@ class Transcript:
     def may_end_in_secret(self) -> bool:
         return self._secrets.safe_length(self.text) < len(self.text)
 
+    @property
+    def file_max_bytes(self) -> int:
+        """The size of a single file, with a short name, that fits the reply."""
+        return max(self._room_bytes - 256, 0) * 3 // 4
+
+    @property
+    def _room_bytes(self) -> int:
+        beside_text = attachments.WITH_TEXT_MAX_BYTES - self._rules.reply_max_bytes
+        return min(self._rules.attachments_max_bytes, beside_text)
+
+    def add_attachment(self, file: Attachment) -> None:
+        """Add a file, or a note that says why it is not sent."""
+        self._attach(file)
+
     def reload_secrets(self) -> None:
         self._secrets.reload()
 
@@ -344,9 +358,7 @@ class Transcript:
             len(item.body) * 4 // 3 + 6 * len(item.name + item.media_type) + 64
             for item in (*self.files, file)
         )
-        text_bytes = self._rules.reply_max_bytes
-        room = min(self._rules.attachments_max_bytes, attachments.WITH_TEXT_MAX_BYTES - text_bytes)
-        fits = size <= room and len(self.files) < attachments.COUNT_MAX
+        fits = size <= self._room_bytes and len(self.files) < attachments.COUNT_MAX
         if fits:
             self.files.insert(0 if first else len(self.files), file)
         elif not first:

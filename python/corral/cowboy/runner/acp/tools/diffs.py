@@ -16,6 +16,10 @@ def compare(old: str, new: str) -> list[str]:
     if all(text.endswith("\n") for text in (old, new) if text) and "\n" not in (old, new):
         old, new = old.removesuffix("\n"), new.removesuffix("\n")
     before, after = (text.split("\n") if text else [] for text in (old, new))
+    return compare_lines(before, after)
+
+
+def compare_lines(before: list[str], after: list[str]) -> list[str]:
     lines = []
     for hunk in _Matcher(before, after).get_grouped_opcodes():
         first, last = hunk[0], hunk[-1]

@@ -53,8 +53,8 @@ class Checkouts:
     ) -> None:
         self.directory = directory
         self._plan = plan
-        self._git = Git(plan, launcher)
-        self.leaders = self._git.leaders
+        self.git = Git(plan, launcher)
+        self.leaders = self.git.leaders
         self._is_busy, self._vacate = is_busy, vacate
         self._lock = asyncio.Lock()
         self._used: set[Path] = set()  # since the current search for room began
@@ -92,14 +92,14 @@ class Checkouts:
         except FileNotFoundError:
             return ""
         try:
-            return ", ".join(await list_work(self._git, checkout))
+            return ", ".join(await list_work(self.git, checkout))
         except CommandError:
             return UNKNOWN_WORK
 
     async def read_branch(self, checkout: Path) -> str:
         """Return the branch that is checked out, or "" if git names none."""
         try:
-            branch = await self._git.run_in(checkout, "branch", "--show-current")
+            branch = await self.git.run_in(checkout, "branch", "--show-current")
         except (CommandError, OSError):
             return ""
         return branch[:BRANCH_MAX_CHARS]
@@ -131,9 +131,9 @@ class Checkouts:
 
     async def _clone(self, request: CloneRequest) -> str:
         partial = self._new_temporary_path()
-        description = await create_clone(self._git, request, partial)
+        description = await create_clone(self.git, request, partial)
         with contextlib.suppress(CommandError):  # after a power cut, files must not look edited
-            await self._git.run("sync", "-f", str(partial))
+            await self.git.run("sync", "-f", str(partial))
         partial.rename(request.checkout)
         _log.info("checkout_created", path=str(request.checkout))
         crashpoint(crashpoints.CLONED)
@@ -158,7 +158,7 @@ class Checkouts:
             return False
         self._used.discard(checkout)
         await self._vacate(checkout)
-        await record_pushed_branch(self._git, checkout)
+        await record_pushed_branch(self.git, checkout)
         # A turn may have run there since the first look.
         if await self.describe_work(checkout) or checkout in self._used or self._is_busy(checkout):
             return False
@@ -172,7 +172,7 @@ class Checkouts:
     async def _remove_leftovers(self) -> None:
         if leftovers := [str(path) for path in self.directory.glob(f"{TEMPORARY_PREFIX}*")]:
             with contextlib.suppress(CommandError):  # the next clone tries again
-                await self._git.run("rm", "-rf", "--", *leftovers)
+                await self.git.run("rm", "-rf", "--", *leftovers)
 
     def _new_temporary_path(self) -> Path:
         return self.directory / f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}"

@@ -4,6 +4,7 @@ import asyncio
 import os
 import re
 import secrets
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -32,7 +33,7 @@ class CommandError(Exception):
 class Git:
     """Runs git, and the few other programs that clones need.
 
-    Only `run_in` uses the agent's sandbox, from which a source cannot be written.
+    Only `run_in` and a `grant` use the agent's sandbox, from which a source cannot be written.
     """
 
     def __init__(self, plan: AcpPlan, launcher: Launcher) -> None:
@@ -50,6 +51,10 @@ class Git:
         if any(map(self.is_changeable, _PATH_IN_VALUE.findall(outside.get("GIT_SSH_COMMAND", "")))):
             del outside["GIT_SSH_COMMAND"]
         return outside
+
+    @property
+    def agent_environment(self) -> Mapping[str, str]:
+        return self._plan.environment
 
     def is_changeable(self, path: str) -> bool:
         """Whether the agent has a sandbox, and can write or redirect this path from there."""
@@ -73,8 +78,19 @@ class Git:
         self, *command: str, variables: Mapping[str, str] | None = None, grant: Grant = OUTSIDE
     ) -> str:
         """Return the program's output. Raises `CommandError` and `OSError`."""
+        return os.fsdecode(await self.read_output(command, variables or {}, grant)).strip()
+
+    async def read_output(
+        self,
+        command: Sequence[str],
+        variables: Mapping[str, str],
+        grant: Grant,
+        stdin: bytes = b"",
+        max_bytes: int = sys.maxsize,
+    ) -> bytes:
+        """Return the program's exact output. Raises `CommandError` and `OSError`."""
         token = secrets.token_hex(16)
-        given = {"GIT_ASKPASS": "", **self.environment, **(variables or {}), **_UNATTENDED}
+        given = {"GIT_ASKPASS": "", **self.environment, **variables, **_UNATTENDED}
         environment = {**DEFAULT_ENVIRONMENT, TOKEN_VARIABLE: token.encode()} | {
             os.fsencode(name): os.fsencode(value)
             for name, value in given.items()
@@ -85,8 +101,14 @@ class Git:
         process = AgentProcess(launched, self._launcher.store, lambda: None)
         self.leaders.add(process.pid)
         try:
-            _, reader = await process.start()
-            output = await reader.read()
+            writer, reader = await process.start()
+            writer.write(stdin)
+            writer.write_eof()
+            output = bytearray()
+            while chunk := await reader.read(max_bytes):
+                output += chunk
+                if len(output) > max_bytes:
+                    raise CommandError(f"{command[0]}: more than {max_bytes} bytes of output")
             await process.exited.wait()
         finally:
             closing = asyncio.create_task(process.close())
@@ -95,4 +117,4 @@ class Git:
         if end.exit_status != 0:
             cause = end.start_error or process.stderr_tail.decode(errors="replace")
             raise CommandError(f"{command[0]}: {cause}")
-        return os.fsdecode(output).strip()
+        return bytes(output)

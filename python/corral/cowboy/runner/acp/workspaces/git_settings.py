@@ -69,6 +69,12 @@ def format_variables(settings: Sequence[Setting], environment: Mapping[str, str]
     return variables
 
 
+def disable_filters(settings: Iterable[Setting]) -> list[Setting]:
+    """Return settings that turn off the filter programs among these."""
+    prefixes = ("filter.", "lfs.extension.")
+    return [Setting(one.key, "") for one in settings if one.key.startswith(prefixes)]
+
+
 def select_copied(settings: Sequence[Setting]) -> list[Setting]:
     """Return the effective values, since a sandbox hides the user's global configuration."""
     effective = {setting.key: setting for setting in settings}

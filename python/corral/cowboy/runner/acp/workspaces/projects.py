@@ -46,6 +46,7 @@ class Projects:
     """The projects of one source. Methods raise `AgentError` and `OSError`, except `locate`."""
 
     def __init__(self, plan: AcpPlan, checkouts: Checkouts, agent: str = "") -> None:
+        self.git = checkouts.git
         self._agent = agent
         self._plan, self._checkouts = plan, checkouts
 

@@ -11,6 +11,7 @@ from corral.cowboy.runner.acp.workspaces.git import NO_HOOKS, CommandError, Git
 from corral.cowboy.runner.acp.workspaces.git_settings import (
     LIST_SETTINGS,
     Setting,
+    disable_filters,
     format_settings,
     format_variables,
     parse_settings,
@@ -91,11 +92,8 @@ async def list_uncommitted(git: Git, source: Repository) -> dict[str, list[str]]
     if source.is_bare:
         return {}
     command = ["git", "-C", str(source.path), "--no-optional-locks", *NO_HOOKS]
-    disabled = [  # whoever can write the source chooses these programs
-        Setting(key, "")
-        for key, _, scope in source.settings
-        if key.startswith(("filter.", "lfs.extension.")) and scope in ("local", "worktree")
-    ]
+    # Whoever can write the source chooses these programs.
+    disabled = disable_filters(one for one in source.settings if one.scope in ("local", "worktree"))
     variables = {**source.variables, **format_variables(disabled, git.environment)}
     command += ["status", "--porcelain", "-z", "--branch", "--no-renames", "--ignored"]
     command += ["--untracked-files=normal", "--ignore-submodules=all"]

@@ -66,7 +66,9 @@ class Workspace:
             path = self._root / link
             if not os.path.lexists(path):
                 path = self._root / unquote(link)
-            self._check(Path(os.path.realpath(path)))  # first: do not reveal what exists outside
+            self.check_path(
+                Path(os.path.realpath(path))
+            )  # first: do not reveal what exists outside
             # O_PATH opens nothing, and the kernel then names the file that we really hold.
             handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
         except PermissionError as error:
@@ -83,7 +85,7 @@ class Workspace:
             os.close(handle)
 
     def _read_open(self, handle: Path, name: str, max_bytes: int) -> Attachment | None:
-        self._check(handle.readlink())
+        self.check_path(handle.readlink())
         status = handle.stat()
         if stat.S_ISDIR(status.st_mode):
             return None
@@ -102,7 +104,14 @@ class Workspace:
             media_type = "application/octet-stream"
         return Attachment("base64", body, os.fsencode(name).decode(errors="replace"), media_type)
 
-    def _check(self, real: Path) -> None:
+    def check_deletion(self, real: Path) -> None:
+        """Raise `AttachmentError` unless the conversation was the last to change that folder."""
+        folder = next(filter(os.path.isdir, real.parents))
+        if self._provenance and self._provenance.find_objection(folder, folder.stat().st_ctime_ns):
+            raise AttachmentError("the agent is not known to have deleted it in this conversation")
+
+    def check_path(self, real: Path) -> None:
+        """Raise `AttachmentError` if no file with this path is ever sent."""
         is_own = self._channels in self._root.parents  # a channel's directory, or a checkout
         foreign = real.is_relative_to(self._channels) and not is_own
         if (

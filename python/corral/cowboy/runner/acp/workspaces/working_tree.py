@@ -1,0 +1,212 @@
+"""Read a repository that an agent works in. Git writes nothing, and runs none of its programs."""
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from corral.core import files
+from corral.cowboy.runner.acp.workspaces.git import NO_HOOKS, CommandError, Git
+from corral.cowboy.runner.acp.workspaces.git_settings import (
+    LIST_SETTINGS,
+    Setting,
+    disable_filters,
+    format_variables,
+    parse_settings,
+)
+from corral.cowboy.runner.acp.workspaces.pushed_branches import BRANCH_KEY, CLONED_REFS
+from corral.cowboy.runner.acp.workspaces.repository import follow_git_file, resolve
+from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.sandbox.confinement import Grant
+
+START_RECORD = "start"
+START_TIMEOUT_S = 5.0
+OUTPUT_MAX_BYTES = 24 * 1024 * 1024
+BLOBS_MAX_BYTES = 16 * 1024 * 1024
+ABSENT = "000000"  # as a mode
+
+_READ_ONLY = {"GIT_OPTIONAL_LOCKS": "0", "GIT_NO_LAZY_FETCH": "1", "GIT_ALLOW_PROTOCOL": ""}
+# To find edits in a submodule, git would use that one's settings.
+_COMPARISON = ("-z", "--no-renames", "--ignore-submodules=dirty")
+_MAIN_BRANCH = re.compile(r"refs/(heads|remotes/[^/]+)/(HEAD|main|master)")
+
+
+class RepositoryError(Exception):
+    """The repository cannot be used. The message is for the sender."""
+
+
+class Change(NamedTuple):
+    """`path` is relative to the top of the repository. An empty `new_mode` means untracked."""
+
+    path: str
+    old_mode: str = ABSENT
+    new_mode: str = ""
+    old_id: str = ""
+    is_committed: bool = False
+
+
+class WorkingTree:
+    """The part of a repository that is below the real directory `root`.
+
+    Methods raise `RepositoryError`, `CommandError` and `OSError`. Call `open` first.
+    """
+
+    def __init__(self, git: Git, root: Path, *, is_private: bool) -> None:
+        self.root = root
+        self.top = _find_top(root, is_private=is_private)
+        self.branch = ""  # empty if HEAD is detached
+        self.head = ""  # empty before the first commit
+        self._git = git
+        self._variables = {**git.agent_environment, **_READ_ONLY}
+        self._settings: list[Setting] = []
+
+    async def open(self) -> None:
+        self._settings = parse_settings(await self._ask(*LIST_SETTINGS))
+        self._variables |= format_variables(disable_filters(self._settings), self._variables)
+        if not self._owns_git_directory():
+            raise RepositoryError("This directory's `.git` leads to another repository.")
+        self.branch = await self._ask("branch", "--show-current")
+        self.head = await self.read_head()
+
+    async def read_head(self) -> str:
+        return await self._ask("rev-list", "-1", "--ignore-missing", "HEAD", "--")
+
+    async def list_base_branches(self, configured: str = "") -> dict[str, str]:
+        """Return the names of the branches that the work may have started from, by commit."""
+        fields = "--format=%(objectname) %(refname) %(symref) %(upstream)"
+        listing = await self._ask("for-each-ref", fields, "refs/heads", "refs/remotes", CLONED_REFS)
+        rows = [line.split(" ") for line in listing.split("\n") if line]
+        current = f"refs/heads/{self.branch}"
+        upstream = next((row[3] for row in rows if row[1] == current), "")
+        named = [f"refs/remotes/{configured}", f"refs/remotes/origin/{configured}"]
+        if not upstream.endswith(f"/{self.branch}"):  # that would hide pushed work
+            named.append(upstream)
+        found: dict[str, str] = {}
+        for commit, ref, target, _ in reversed(rows):  # remote names first
+            if ref.startswith(CLONED_REFS):
+                is_own = ref.endswith(f"/{self._get(BRANCH_KEY)}")
+                if not (is_own or ref.startswith(f"{CLONED_REFS}/tags/")):
+                    found.setdefault(commit, "/".join(ref.split("/")[4:]))
+            elif ref != current and (ref in named or _MAIN_BRANCH.fullmatch(ref)):
+                found.setdefault(commit, (target or ref).split("/", 2)[-1])
+        return found
+
+    async def find_fork(self, commits: Iterable[str]) -> str:
+        """Return the newest commit that HEAD shares with any of these, or nothing."""
+        with contextlib.suppress(CommandError):
+            return await self._ask("merge-base", "--", self.head, *commits)
+        return ""
+
+    async def list_commits(self, base: str) -> list[str]:
+        """Return the short id and subject of each commit after the base, newest first."""
+        if self.head == base:
+            return []
+        span = f"{base}..{self.head}" if base else self.head
+        paths = [] if self.root == self.top else ["."]
+        listing = await self._ask("rev-list", "--oneline", "--encoding=UTF-8", span, "--", *paths)
+        return listing.split("\n") if listing else []
+
+    async def list_changes(self, base: str) -> list[Change]:
+        """Compare the files with a commit, or with nothing. `git diff` would rewrite the index."""
+        status = await self._ask("status", "--porcelain", "-uall", *_COMPARISON, "--", ".")
+        states = {entry[3:]: entry[:2] for entry in status.split("\0")[:-1]}
+        base = base or self.compute_id(b"", "tree")
+        listing = await self._ask("diff-index", "--raw", *_COMPARISON, base, "--", ".")
+        fields = listing.split("\0")[:-1]
+        changes = {}
+        for entry, path in zip(fields[::2], fields[1::2], strict=True):
+            old_mode, new_mode, old_id, _, _ = entry[1:].split(" ")
+            changes[path] = Change(path, old_mode, new_mode, old_id, path not in states)
+        # That also lists files whose timestamp alone has changed.
+        staged = await self._ask("diff-index", "--cached", "--name-only", *_COMPARISON, base, "--")
+        different = {*states, *staged.split("\0")}
+        for path, state in states.items():
+            if state == "??":
+                changes[path] = changes.get(path, Change(path))._replace(new_mode="")
+        return [changes[path] for path in sorted(changes) if path in different]
+
+    async def read_blobs(self, ids: Iterable[str], max_bytes: int) -> dict[str, bytes]:
+        """Return the content of those that exist and fit the limits."""
+        if not (wanted := "".join(f"{one}\n" for one in set(ids))):
+            return {}
+        listing = await self._read("cat-file", "--batch-check", stdin=wanted.encode())
+        sizes = {one: int(size) for one, size in re.findall(rb"(\w+) blob (\d+)", listing)}
+        chosen = []
+        room = BLOBS_MAX_BYTES
+        for one in sorted(sizes, key=sizes.__getitem__):
+            if sizes[one] <= min(room, max_bytes):
+                chosen.append(one)
+                room -= sizes[one]
+        output = await self._read("cat-file", "--batch", stdin=b"\n".join(chosen))
+        blobs = {}
+        end = 0
+        for one in chosen:
+            start = output.index(b"\n", end + 1) + 1
+            end = start + sizes[one]
+            blobs[one.decode()] = output[start:end]
+        return blobs
+
+    async def convert_line_ends(self, path: str, content: bytes) -> bytes:
+        """Return a file's content with LF for CRLF, if git would store it so."""
+        converted = content.replace(b"\r\n", b"\n")
+        if converted == content:
+            return content
+        stored = await self._ask("hash-object", "--", str(self.top / path))
+        return converted if stored == self.compute_id(converted) else content
+
+    def compute_id(self, content: bytes, kind: str = "blob") -> str:
+        algorithm = "sha256" if self._get("extensions.objectformat") == "sha256" else "sha1"
+        return hashlib.new(algorithm, f"{kind} {len(content)}\0".encode() + content).hexdigest()
+
+    def _owns_git_directory(self) -> bool:
+        """The repository of a linked worktree or submodule names its working tree in return."""
+        entry = self.top / ".git"
+        if entry.is_dir():
+            return not (entry.is_symlink() or os.path.lexists(entry / "commondir"))
+        if not entry.is_file() or (target := follow_git_file(self.top)) is None:
+            return False
+        if (target / "gitdir").is_file():
+            with contextlib.suppress(files.FileError):
+                return resolve(target, files.read_text(target / "gitdir").strip()) == entry
+        return resolve(target, self._get("core.worktree")) == self.top
+
+    def _get(self, key: str) -> str:
+        return next((one.value for one in reversed(self._settings) if one.key == key), "")
+
+    async def _ask(self, *arguments: str) -> str:
+        return os.fsdecode(await self._read(*arguments)).removesuffix("\n")
+
+    async def _read(self, *arguments: str, stdin: bytes = b"") -> bytes:
+        places = (f"--git-dir={self.top / '.git'}", f"--work-tree={self.top}")
+        command = ("git", "--no-pager", "-C", str(self.root), *places, *NO_HOOKS, *arguments)
+        grant = Grant(readable=[self.root])
+        return await self._git.read_output(command, self._variables, grant, stdin, OUTPUT_MAX_BYTES)
+
+
+async def record_start(git: Git, channel: Channel, root: Path) -> None:
+    """Store the commit at which a session starts in a shared directory, if there is one."""
+    if channel.has_record(START_RECORD):
+        return
+    with contextlib.suppress(RepositoryError, CommandError, OSError):  # includes the timeout
+        async with asyncio.timeout(START_TIMEOUT_S):
+            commit = await WorkingTree(git, root, is_private=False).read_head()
+        channel.create()
+        channel.write_record(START_RECORD, {"commit": commit}, flush=False)
+
+
+def _find_top(root: Path, *, is_private: bool) -> Path:
+    """A repository around a conversation's private directory is not that conversation's."""
+    if resolve(root) != root:
+        raise RepositoryError("The working directory was replaced with a link.")
+    if not root.is_dir():
+        raise RepositoryError("This conversation has no working directory at present.")
+    for folder in (root,) if is_private else (root, *root.parents):
+        if folder.stat().st_uid != root.stat().st_uid:
+            break
+        if os.path.lexists(folder / ".git"):
+            return folder
+    raise RepositoryError("This conversation's directory is not in a git repository.")
