@@ -81,6 +81,36 @@ async def test_the_hint_usage_and_the_warnings_in_approvals(chain, room):
     await room.sees(steering.STOPPED)
 
 
+@pytest.mark.parametrize("point", [None, bridge.STEERING_SETTLED, bridge.PART_SENT])
+async def test_a_diff_arrives_once_during_a_turn_during_a_question_and_after(chain, room, point):
+    async def receive_patch(count):
+        await room.person.until(lambda: len(room.posts("changes.patch")) == count, "the patch")
+        return await room.download(room.posts("changes.patch")[-1])
+
+    await room.ask("sh git init -q; echo one >file; echo created")
+    await room.final("created")
+    gate = chain.base / uuid.uuid4().hex
+    await room.ask(f"sh until test -e {gate}; do sleep 0.1; done; echo two >>file\nrun build")
+    await room.sees("Working on it")
+    if point:
+        await chain.arm(BRIDGE, f"{point}:1")
+    await room.ask("!diff")
+    if point:
+        await chain.killed(BRIDGE)
+        await chain.start(BRIDGE)
+    assert (await receive_patch(1)).endswith(b"+one\n")
+    gate.touch()
+    question = await room.question("build")
+    await room.ask("!diff")
+    assert (await receive_patch(2)).endswith(b"+two\n")
+    await room.answer(question, "yes")
+    await room.final("allow_once")
+    await room.ask("!diff")
+    await receive_patch(3)
+    assert len(room.posts("Changed files")) == 3
+    assert chain.count_inputs("!diff") == 0
+
+
 @pytest.mark.parametrize(("victim", "point"), KILLS)
 async def test_a_kill_around_a_correction(chain, room, victim, point):
     text = uuid.uuid4().hex

@@ -168,6 +168,13 @@ SCHEDULE: Final = RoomCommand(
     "`!schedule in 2h TEXT`, `!schedules`, `!unschedule`: ask later, or regularly",
     pattern=f"{schedule_commands.COMMAND.pattern}.*",
 )
+DIFF: Final = RoomCommand(
+    "!diff",
+    "`!diff`: show a coding agent's commits and changed files, with the patch",
+    pattern=r"!diff([ \t][^\n]{0,200})?",
+    for_agent=True,
+)
+NO_DIFF: Final = "`!diff` is not supported by this agent. It needs Corral's gateway, 0.6 or newer."
 COMMANDS: Final = (
     RoomCommand("!agents", "`!agents`: list the agents you can use", _list_agents),
     RoomCommand("!status", "`!status`: show this room's open requests", _list_requests),
@@ -188,6 +195,7 @@ COMMANDS: Final = (
         pattern=projects.COMMAND_PATTERN,
         for_agent=True,
     ),
+    DIFF,
     RoomCommand("/clear", "", pattern=r"/(clear|new|reset|compact|plan)(\s.*)?", for_agent=True),
     RoomCommand("!help", "`!help`: show this text"),
 )

@@ -40,7 +40,7 @@ class Steering(StrEnum):
 
 
 async def mark_request(connection: Connection, job_id: str, request: Mention) -> None:
-    """Apply `!now TEXT`, `!mode` or `!usage`. With nothing ahead of it, it simply runs."""
+    """Apply `!now TEXT` or an instant command. With nothing ahead of it, it simply runs."""
     row = await connection.fetchrow(SQL["find_turn"], job_id)
     if row is None or not row["is_queued"]:
         return

@@ -2,7 +2,7 @@
 --   wanted     not sent, and still queued
 --   sent       possibly sent. It counts as claimed, so nothing merges, edits or withdraws it.
 --   declined   certainly not received, and queued again
---   accepted   ended: the agent has confirmed it
+--   accepted   the agent has confirmed it; ended, unless its reply is still to be posted
 --   unknown    ended: the outcome is unknown
 -- Changes are fenced by the job's generation ($2).
 
@@ -25,7 +25,7 @@ WITH own AS (
 SELECT job_id FROM latest WHERE state = 'pending';
 
 -- name: find_turn
--- Lock the job $1, and find its sender's running job. `!usage` only reads, so any sender's will do.
+-- Lock the job $1, and find its sender's running job. For a command that only reads, any sender's will do.
 SELECT d.aside_to IS NOT NULL AS is_aside, d.attachments IS NOT NULL AS has_files,
        turn.job_id AS turn_id, turn.is_asking, d.prompt,
        EXISTS (SELECT FROM bridge_delegations
@@ -40,7 +40,7 @@ SELECT d.aside_to IS NOT NULL AS is_aside, d.attachments IS NOT NULL AS has_file
         FROM bridge_delegations AS t
        WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost) AND seq < d.seq
          AND context_key IS NOT DISTINCT FROM d.context_key
-         AND (sender = d.sender AND origin = 'message' OR d.prompt ~* '^!usage\s*$')
+         AND (sender = d.sender AND origin = 'message' OR d.prompt ~* '^!(usage|diff)\s*$')
          AND state <> 'reply_pending' AND (state <> 'pending' OR lease_owner IS NOT NULL)
          AND NOT held AND steering IS DISTINCT FROM 'sent'
        ORDER BY seq LIMIT 1
@@ -125,6 +125,15 @@ WITH job AS (
 )
 SELECT * FROM job;
 
+-- name: reply
+-- Store a command's reply $3 with the files $4. Any worker posts it, without waiting for the turn.
+UPDATE bridge_delegations
+   SET steering = 'accepted', state = 'reply_pending', intended = 'delivered', reason = 'answered',
+       result = $3, artifacts = $4, prompt = NULL, generation = generation + 1,
+       reply_pending_at = statement_timestamp(), lease_owner = NULL, lease_expires_at = NULL
+ WHERE job_id = $1 AND generation = $2 AND state = 'pending' AND steering = 'sent'
+RETURNING pg_notify('bridge_work', '');
+
 -- name: accepted
 SELECT job_id FROM bridge_delegations
  WHERE steers = $1 AND steering = 'accepted' AND merged_into IS NOT NULL ORDER BY seq;
@@ -135,7 +144,7 @@ SELECT job_id FROM bridge_delegations
 SELECT EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost, sender) = (d.room_id, d.ghost, d.sender)
                   AND context_key IS NOT DISTINCT FROM d.context_key AND origin = 'message'
-                  AND state = 'pending' AND prompt !~* '^!(mode|model|effort|usage)\M'
+                  AND state = 'pending' AND prompt !~* '^!(mode|model|effort|usage|diff)\M'
                   AND steering IS DISTINCT FROM 'sent') AS is_queued,
        EXISTS (SELECT FROM bridge_delegations
                 WHERE steers = $1 AND (steering = 'sent'

@@ -8,14 +8,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NoReturn
 
-from corral.bridge import crashpoints, keywords, ports
+from corral.bridge import commands, crashpoints, keywords, ports
 from corral.bridge.a2a import content
-from corral.bridge.domain import State
+from corral.bridge.domain import State, storable
 from corral.bridge.ledger import audit, steering
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ledger.steering import SQL, Steering
 from corral.bridge.worker.chats import describe_chat
-from corral.bridge.worker.context import JobRun, Released
+from corral.bridge.worker.context import JobRun, Released, pack_artifacts
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
@@ -126,11 +126,22 @@ async def _record(run: JobRun, job: Job, response: ports.SendResult | ports.GetR
     if not isinstance(response, ports.Task):
         return False
     view = response.view
+    if view.state is ports.TaskState.COMPLETED and commands.DIFF.matches(job.prompt or ""):
+        await _store_reply(run, job, view)
+        return True
     if view.state in ports.TASK_ENDED:
         return await _settle(run, job, *await _judge_result(run, job, view))
     if job.steering_task_id is None:
         await _fetch_row(run, "task_known", job.job_id, job.generation, view.task_id)
     return False
+
+
+async def _store_reply(run: JobRun, job: Job, view: ports.TaskView) -> None:
+    """Commit an ordinary reply, because a room notice is short and has no files."""
+    text, files = content.compose_reply(view.text, view.artifacts)
+    reply = storable(text), pack_artifacts(files)
+    await _fetch_row(run, "reply", job.job_id, job.generation, *reply)
+    crashpoint(crashpoints.STEERING_SETTLED)
 
 
 async def _judge_result(run: JobRun, job: Job, view: ports.TaskView) -> tuple[Steering, str]:
