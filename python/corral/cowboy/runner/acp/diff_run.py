@@ -31,9 +31,7 @@ COMMITS_SHOWN_MAX = 20
 FILES_SHOWN_MAX = 50  # of each list
 NAME_MAX_CHARS = 160
 _FAILED = "Git could not read the repository: it may be damaged or too large, or git is missing."
-_SANDBOXED = (
-    "If its `.git` is outside the sandbox, the operator can add that to `sandbox_readable`."
-)
+_SANDBOXED = "If it is outside the sandbox, the operator can add it to `sandbox_readable`."
 
 _Item = TypeVar("_Item")
 _log = logs.get("cowboy.runner")
@@ -181,6 +179,8 @@ class DiffRun(BaseRun):
 
 
 def _describe_state(change: Change) -> str:
+    if change.is_hidden:
+        return "not compared"
     if not change.new_mode:
         return "untracked"
     kind = "changed"

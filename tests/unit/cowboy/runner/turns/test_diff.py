@@ -166,9 +166,14 @@ async def test_git_sees_only_what_the_sandbox_shows(runner, shop, tmp_path):
     assert b"+three" in (await diff(runner, approval=STEER_ID))[1]
     await runner.answer(question, "no")
     await start(runner, shop)
-    assert b"+three" in (await diff(runner))[1]
+    assert "`denied` (not compared): it is outside" in (await diff(runner))[0]
     await start(runner, shop / "lib")
     assert "sandbox_readable" in (await diff(runner))[0]
+    runner.sandbox = Sandbox(
+        SandboxPlan(home=tmp_path / "home", user_home=tmp_path, readable=[shop])
+    )
+    await start(runner, shop / "lib")
+    assert b"+three" in (await diff(runner))[1]
 
 
 @slow

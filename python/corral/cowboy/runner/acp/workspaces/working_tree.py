@@ -47,6 +47,7 @@ class Change(NamedTuple):
     new_mode: str = ""
     old_id: str = ""
     is_committed: bool = False
+    is_hidden: bool = False  # by the sandbox, where it looks changed
 
 
 class WorkingTree:
@@ -117,10 +118,12 @@ class WorkingTree:
         base = base or self.compute_id(b"", "tree")
         listing = await self._ask("diff-index", "--raw", *_COMPARISON, base, "--", ".")
         fields = listing.split("\0")[:-1]
+        hidden = self._git.list_hidden(self.root)
         changes = {}
         for entry, path in zip(fields[::2], fields[1::2], strict=True):
             old_mode, new_mode, old_id, _, _ = entry[1:].split(" ")
-            changes[path] = Change(path, old_mode, new_mode, old_id, path not in states)
+            is_hidden = any((self.top / path).is_relative_to(one) for one in hidden)
+            changes[path] = Change(path, old_mode, new_mode, old_id, path not in states, is_hidden)
         # That also lists files whose timestamp alone has changed.
         staged = await self._ask("diff-index", "--cached", "--name-only", *_COMPARISON, base, "--")
         different = {*states, *staged.split("\0")}
