@@ -7,6 +7,7 @@ import pytest
 import pytest_asyncio
 
 from corral.local.stack.cowboy import DAEMON, RUNNER
+from corral.overview.lines import format_cowboy
 from tests.contract.agents import Chat, house_with, lines, scripted
 from tests.contract.kit import AGENT, PAIRS, House
 from tests.harness.armed import alive
@@ -96,6 +97,9 @@ async def test_the_operator_sees_a_failed_transcriber_until_it_works(house):
     await speak(Chat(house), "echo ' '")
     for command in ("status", "doctor"):
         assert cause in (await house.cowboy(command, AGENT, identity="operator")).out
+    status = await house.cowboy("status", AGENT, "--json", identity="operator")
+    console = format_cowboy(json.loads(status.out))
+    assert [line.level for line in console if cause in line.text] == ["warn"]
     await speak(Chat(house), "echo words")
     await Chat(house).say("typed")  # the turn before it has then ended
     assert cause not in str(await list_warnings())

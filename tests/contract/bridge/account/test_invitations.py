@@ -59,7 +59,7 @@ async def test_a_person_who_opens_another_chat_is_told_of_their_reminder():
 
 
 async def test_an_id_in_the_wrong_case_is_named_and_admits_nobody():
-    listed = f"@Alice:{SERVER_NAME}"
+    listed = ALICE.replace("@a", "@A")
     hint = f"did you mean {ALICE} instead of {listed}?"
     async with account_stack(allowed_senders=[listed]) as stack, stack.sender(ALICE) as alice:
         await stack.start(BRIDGE)
