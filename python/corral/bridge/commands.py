@@ -175,6 +175,9 @@ DIFF: Final = RoomCommand(
     for_agent=True,
 )
 NO_DIFF: Final = "`!diff` is not supported by this agent. It needs Corral's gateway, 0.6 or newer."
+TAKEBACK: Final = RoomCommand(
+    "!takeback", "", pattern=r"!takeback([ \t][^\n]{0,200})?", for_agent=True
+)
 COMMANDS: Final = (
     RoomCommand("!agents", "`!agents`: list the agents you can use", _list_agents),
     RoomCommand("!status", "`!status`: show this room's open requests", _list_requests),
@@ -196,6 +199,13 @@ COMMANDS: Final = (
         for_agent=True,
     ),
     DIFF,
+    RoomCommand(
+        "!handoff",
+        "`!handoff`, `!takeback`: continue a session from your terminal, or take this one back",
+        pattern=r"!hand-?off([ \t][^\n]{0,200})?",
+        for_agent=True,
+    ),
+    TAKEBACK,
     RoomCommand("/clear", "", pattern=r"/(clear|new|reset|compact|plan)(\s.*)?", for_agent=True),
     RoomCommand("!help", "`!help`: show this text"),
 )

@@ -212,6 +212,7 @@ class NoticeKind(StrEnum):
     STEERING = "steering"  # likewise; a hint about `!now` that is no final reply
     COMMAND_REPLY = "command_reply"  # likewise; the agent's, to a command during a turn
     BEHIND_QUESTION = "behind_question"  # likewise
+    OFFER = "offer"  # likewise; of `corral handoff`, for its sender's direct chat
     ALERT = "alert"  # likewise; it never expires
 
 

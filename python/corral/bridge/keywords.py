@@ -18,7 +18,9 @@ CANCEL_PATTERN: Final = r"(?:!(?:cancel|stop)(?![\w-])|/(?:cancel|stop)\s*\Z)"
 
 _CANCEL: Final = re.compile(CANCEL_PATTERN, re.IGNORECASE)
 _NOW_WITH_TEXT: Final = re.compile(r"!now[:,]?\s+(?=\S)", re.IGNORECASE)
-_INSTANT_COMMAND: Final = re.compile(r"!(mode|usage|diff)([ \t][^\n]{0,200})?", re.IGNORECASE)
+_INSTANT_COMMAND: Final = re.compile(
+    r"!(mode|usage|diff|takeback)([ \t][^\n]{0,200})?", re.IGNORECASE
+)
 _NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
 _CODE: Final = re.compile(r"\A[1-9]\d{3}[\s,.:]{1,4}|[\s,.:]{1,4}[1-9]\d{3}\Z")
 _NUMBER: Final = re.compile(r"[1-9]\d?\.?")

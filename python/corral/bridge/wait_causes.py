@@ -44,7 +44,9 @@ def compose_notice(cause: str, left_s: float | None, *, was_sent: bool) -> str:
         return f"{TEXTS[cause]} I will pass it on if the agent is back before its question expires."
     if cause == Cause.CANCEL:
         return f"{TEXTS[cause]} I will pass it on when the agent is back.{limit}"
-    if cause != Cause.OFFLINE:
+    if cause == waits.Wait.TERMINAL:
+        outlook = "Your request runs when that exits, or at once if you send `!takeback`."
+    elif cause != Cause.OFFLINE:
         outlook = "Your request runs as soon as it can."
     elif was_sent:
         outlook = "Your request may still be running there. I will fetch its reply when it is back."

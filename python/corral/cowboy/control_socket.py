@@ -99,6 +99,10 @@ class ControlServer:
         """Listen. Raises UnavailableError if the socket is in use, ConfigError for a bad path."""
         mode = 0o600 if self._also is None else 0o666
         listener, self._inode = await asyncio.to_thread(_listen, self._path, mode)
+        await self.accept(listener)
+
+    async def accept(self, listener: socket.socket) -> None:
+        """Serve a socket that already listens. Unlike `start`, this needs no thread."""
         # The limit excludes the newline.
         self._server = await asyncio.start_unix_server(
             self._on_connect, sock=listener, limit=self._frame_max_bytes - 1

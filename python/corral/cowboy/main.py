@@ -112,6 +112,7 @@ def drain(agents: tuple[str, ...], hint: str = "") -> None:
 @click.option("--env", multiple=True, metavar="NAME", help="Require this inherited variable.")
 @click.option("--append-path", metavar="DIR", help="Add this to the PATH of runs.")
 @click.option("--sandbox", metavar="JSON", help="Confine all runs; `corral up` writes this plan.")
+@click.option("--handoff", default="", metavar="SOURCE", help="Allow hand-offs; for `corral up`.")
 @log_level_option
 def runner(
     agent: str,
@@ -121,6 +122,7 @@ def runner(
     env: tuple[str, ...] = (),
     append_path: str | None = None,
     sandbox: str | None = None,
+    handoff: str = "",
 ) -> int:
     """Run an agent's runner.
 
@@ -160,6 +162,8 @@ def runner(
             daemon_uid=settings.daemon_uid(),
             channels=settings.channels_path(agent),
             inheritance=inheritance,
+            handoff_source=handoff,
+            desk_socket=settings.desk_socket(agent),
         )
 
     # Only this step needs pydantic and the models, which would stay in memory.

@@ -143,6 +143,10 @@ class CowboySettings(RedisSettings):
         setting = "runtime_dir" if self.runner_dir is None else "runner_dir"
         return _socket(self._runner_path(agent) / "runner.sock", setting)
 
+    def desk_socket(self, agent: str) -> Path:
+        """Return the runner's socket for hand-offs."""
+        return self.runner_socket(agent).with_name("desk.sock")
+
     def runs_path(self, agent: str) -> Path:
         """Return the directory of the runner's run records."""
         return self._runner_path(agent) / "runs"

@@ -25,7 +25,7 @@ UP: Final = (Path(".corral") / "up", Path(".corral") / "bridge")  # where 0.1 an
 STOPPED: Final = "deployment"  # the check that fails if a `corral up` does not run
 COLOURS: Final = {"ok": "green", "warn": "yellow", "bad": "red"}
 HELP_SECTIONS: Final = {
-    "Run an agent": ("up", "say", "service", "sandbox", "clones", "demo"),
+    "Run an agent": ("up", "say", "service", "handoff", "resume", "sandbox", "clones", "demo"),
     "Find a problem": ("status", "doctor", "logs", "messages", "trace", "console"),
     "Maintain": ("backup", "restore", "dismiss", "check-host"),
 }
@@ -491,6 +491,8 @@ cli.add_command(LocalCommand("demo", help="Send messages while every service is 
 cli.add_command(LocalCommand("up", help="Run a local deployment with your own agent."))
 cli.add_command(LocalCommand("say", help="Send a message to the local agent and print the reply."))
 cli.add_command(LocalCommand("logs", help="Print the logs of a local deployment."))
+cli.add_command(LocalCommand("handoff", help="Continue a terminal's session in your chat."))
+cli.add_command(LocalCommand("resume", help="Open a chat's conversation in this terminal."))
 cli.add_command(LocalCommand("sandbox", help="Log in or run a command in an agent's sandbox."))
 cli.add_command(LocalCommand("service", help="Start a local deployment at boot, with systemd."))
 for _command in (backup_commands.backup, backup_commands.restore):

@@ -17,12 +17,13 @@ from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import SIDE_NOTES, NoticeKind
 from corral.bridge.intake import named_messages
 from corral.bridge.intake.lookups import Lookups
-from corral.bridge.ledger import steering
+from corral.bridge.ledger import offers, steering
 from corral.bridge.ledger.conversations import SQL, Conversations
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.waits import Waits
 from corral.bridge.limits import Policy
 from corral.bridge.matrix import messages, portals, resend
+from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.render_budget import run_renderer
@@ -119,6 +120,8 @@ class RoomNotices:
         match row["kind"]:
             case NoticeKind.FOLLOW:
                 return await self.client.accept(ghost, room_id, row["sender"].partition(":")[2])
+            case NoticeKind.OFFER if ghost in self.agents:
+                return await self._post_offer(row)
             case NoticeKind.WAITING if row["event_id"]:
                 return await self.client.redact(ghost, room_id, f"{txn_id}-end", row["event_id"])
             case NoticeKind.WAITING if not self.client.has_spare_rate(ghost):
@@ -132,6 +135,18 @@ class RoomNotices:
             lookups = Lookups(self.client, self.directory, store)
             text += f"\n\n{await named_messages.list_messages(store, lookups, row)}"
         return await self._post(row, text) if isinstance(text, str) else text
+
+    async def _post_offer(self, row: Any) -> Sent | Problem:
+        """Store the room first, so that a retry prefers it."""
+        ghost = row["ghost"]
+        person = row["sender"]
+        room_id = await resolve_room(self.client, self.directory, ghost, person, row["room_id"])
+        if not isinstance(room_id, str):
+            return room_id
+        if refusal := self.policy.access_refusal(person, room_id, ghost):
+            return Forbidden(refusal)
+        await self.ledger.execute(offers.SQL["address"], row["notice_id"], room_id)
+        return await self._post({**row, "room_id": room_id}, row["body"])
 
     async def _post(self, row: Any, text: str) -> Sent | Problem:
         room_id, root = row["room_id"], row["thread_root"]

@@ -59,6 +59,17 @@ UPDATE bridge_delegations SET steers = $2, steering = 'wanted', generation = gen
  WHERE job_id = $1
 RETURNING pg_notify('bridge_work', $2);
 
+-- name: want_take_back
+-- Mark each `!takeback` behind the job $1, whoever sent it, and also after `!new`.
+UPDATE bridge_delegations AS d SET steers = $1, steering = 'wanted', generation = d.generation + 1
+  FROM bridge_delegations AS turn
+ WHERE turn.job_id = $1 AND d.terminal_at IS NULL AND d.ghost = turn.ghost
+   AND d.room_id IN (turn.room_id, turn.moved_to)
+   AND bridge_context_thread(d.context_key) = bridge_context_thread(turn.context_key)
+   AND d.state = 'pending' AND d.lease_owner IS NULL AND d.origin = 'message'
+   AND d.prompt ~* '^!takeback([ \t][^\n]{0,200})?$'
+   AND (d.steering IS NULL OR d.steering = 'wanted' AND d.steers <> $1);
+
 -- name: set_reply
 -- Give the notice $1 the text $2. Without a text, nothing is posted.
 UPDATE bridge_room_notices

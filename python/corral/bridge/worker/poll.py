@@ -114,6 +114,8 @@ async def _follow_wait(run: JobRun, view: ports.TaskView, clocks: Clocks) -> Non
     is_stuck = view.wait is Wait.DELIVERY and age_s >= UNPUBLISHED_AFTER_S
     await waits.record_wait(run, view.wait, limit_s, "task_not_started" if is_stuck else None)
     if clocks.waited_s < limit_s + BACKSTOP_S:
+        if view.wait is Wait.TERMINAL:
+            await steering.pass_take_back(run)
         await Progress(run).show_wait()
         await waits.release_job(run)
     await submit.abandon_task(run, Reason.TASK_TIMEOUT, code="wait_timeout")

@@ -42,6 +42,12 @@ async def steer_turn(run: JobRun) -> bool:
     return False
 
 
+async def pass_take_back(run: JobRun) -> None:
+    """Let `!takeback` and other instant commands pass a job that waits for a terminal."""
+    await _fetch_row(run, "want_take_back", run.job.job_id)
+    await steer_turn(run)
+
+
 async def settle_leftover(run: JobRun) -> NoReturn:
     """Settle a claimed job whose turn has ended first. That ends it, or queues it again."""
     for _ in range(LAST_POLLS_MAX):
@@ -79,6 +85,8 @@ def _may_send(run: JobRun, job: Job, facts: Any) -> bool:
         return False
     if not _is_still_wanted(run, job, facts):
         return False
+    if commands.TAKEBACK.matches(job.prompt or ""):
+        return True
     if keywords.is_instant_command(job.prompt or ""):
         return not facts["follows_command"]  # the earlier one could undo it
     return run.job.state is State.AWAITING_TASK

@@ -33,6 +33,7 @@ class Wait(StrEnum):
     BUSY = "busy"
     QUESTIONS = "questions"  # of other conversations
     CONVERSATION = "conversation"
+    TERMINAL = "terminal"  # `corral resume` has the conversation
     RESTART = "restart"
     AGENT = "agent"
 
@@ -43,6 +44,7 @@ TEXTS: Final[Mapping[Wait, str]] = {
     Wait.BUSY: "Waiting: the agent is busy with other requests.",
     Wait.QUESTIONS: "Waiting: the agent has open questions in other conversations.",
     Wait.CONVERSATION: "Waiting for an earlier message or question in this conversation.",
+    Wait.TERMINAL: "Waiting: this conversation is open in a terminal.",
     Wait.RESTART: "Waiting: the agent is restarting.",
     Wait.AGENT: "Waiting: the agent is not running.",
 }

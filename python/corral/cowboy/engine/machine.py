@@ -39,6 +39,7 @@ from corral.cowboy.engine.open_turns import Batch, OpenTurns, retry_delay_ms
 from corral.cowboy.runner.protocol import (
     AGENT_BUSY,
     CHANNEL_BUSY,
+    IN_TERMINAL,
     QUESTIONS_OPEN,
     TRANSCRIPTION_OK,
     RunOutcome,
@@ -57,8 +58,10 @@ _WAIT_OF_REFUSAL = {
     AGENT_BUSY: Wait.BUSY,
     QUESTIONS_OPEN: Wait.QUESTIONS,
     CHANNEL_BUSY: Wait.CONVERSATION,
+    IN_TERMINAL: Wait.TERMINAL,
     "runs_max": Wait.BUSY,
 }
+BEHIND_TERMINAL = waits.TEXTS[Wait.TERMINAL].encode()
 BEHIND_QUESTION = b"Waiting until the agent's open question in this conversation has ended."
 
 
@@ -224,12 +227,13 @@ class TurnMachine:
         turns.prepare_again.append((at_ms, turn))
         if reason.startswith("system_refused"):
             turns.refusals[turn.row] = reason
-        if reason != CHANNEL_BUSY:
+        if not reason.startswith(CHANNEL_BUSY):
             turns.behind_question.discard(turn.row)
         elif turn.row not in turns.behind_question:
             turns.behind_question.add(turn.row)
             if not turn.wants_reports:
-                self.on_progress(turn.id, turn.attempt, b"", BEHIND_QUESTION)
+                text = BEHIND_TERMINAL if reason == IN_TERMINAL else BEHIND_QUESTION
+                self.on_progress(turn.id, turn.attempt, b"", text)
 
     def on_wake_phase(self, turn_id: str, attempt: int, phase: str) -> None:
         """Record whether a started turn still waits for its live session."""

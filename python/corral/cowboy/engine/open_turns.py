@@ -73,7 +73,9 @@ class OpenTurns:
         self.by_id: dict[str, Turn] = {}
         self.queues: dict[bytes, deque[Turn]] = {}
         self.dispatched: dict[bytes, Turn] = {}
-        self.behind_question: set[int] = set()  # dispatched rows that wait for a person's answer
+        self.behind_question: set[int] = (
+            set()
+        )  # dispatched rows that wait for an answer or terminal
         self.waits: dict[int, Wait] = {}  # by dispatched row: why the runner has not started it
         self.reported: dict[Turn, str] = {}  # open turns that want reports, and the last one
         self.ready: deque[bytes] = deque()

@@ -63,6 +63,9 @@ class Phases:
         key = turn.channel_key
         queue = turns.queues.get(key)
         is_occupied = key in turns.dispatched or key + ANSWER_KEY_SUFFIX in turns.dispatched
+        first = turns.dispatched.get(key)
+        if first is not None and turns.waits.get(first.row) is Wait.TERMINAL:
+            return Wait.TERMINAL
         if is_occupied or (queue and queue[0] is not turn):
             return Wait.CONVERSATION
         return Wait.QUESTIONS if Wait.QUESTIONS in turns.waits.values() else Wait.BUSY

@@ -49,6 +49,16 @@ def check_adapter(
             return
 
 
+def find_update(command: Sequence[str], search_path: str, version_min: str) -> str:
+    """Return how to update an adapter that is known to be older than this, or nothing."""
+    for word in command:
+        package = _find_package(word, search_path)
+        adapter = _find_adapter(package) if package else None
+        if package and adapter and _parse_version(package.version) < _parse_version(version_min):
+            return "".join(found.hint for found in _check_version(package, adapter))
+    return ""
+
+
 def _check_version(package: Package, adapter: Adapter) -> Iterator[Finding]:
     installed = _parse_version(package.version)
     if installed >= _parse_version(adapter.version):

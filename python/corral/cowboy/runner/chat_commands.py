@@ -10,6 +10,8 @@ EFFORT: Final = "effort"
 MODE: Final = "mode"
 USAGE: Final = "usage"
 DIFF: Final = "diff"
+HANDOFF: Final = "handoff"
+TAKEBACK: Final = "takeback"
 COMMAND_MAX_BYTES: Final = 1024
 
 
@@ -28,6 +30,8 @@ COMMANDS: Final = {
     MODE: Command("!mode", needs_agent=True),
     USAGE: Command("!usage"),
     DIFF: Command("!diff"),
+    HANDOFF: Command("!hand-?off"),
+    TAKEBACK: Command("!takeback"),
 }
 
 _CLEAR = re.compile(rf"(?i)(\s*{COMMANDS[CLEAR].spelling}(\s+|\Z))+".encode())

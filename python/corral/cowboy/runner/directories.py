@@ -27,6 +27,9 @@ _OTHER_RECORDS = (
     "uploads",
     "schedules",
     "schedule-context",
+    "chat",
+    "handoff",
+    "lent",
 )
 _SUFFIXES = {"data": ".json", "url": ".url"}
 

@@ -62,6 +62,8 @@ class RunnerOptions:
     use_cgroups: bool = True
     channels: Path | None = None  # the setting `channels_dir`
     inheritance: Inheritance = field(default_factory=Inheritance)
+    handoff_source: str = ""
+    desk_socket: Path | None = None  # for `corral handoff` and `corral resume`
 
 
 def main(options: RunnerOptions) -> int:
@@ -112,6 +114,7 @@ class _Runner:
         runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
         gc.freeze()  # so that a forked child copies fewer pages
+        await self._open_desk(starter)
         await server.start(runs.handle)
         starter.send_late_output(server.send)
         self._notifier.ready(f"serves {self._options.agent}")
@@ -122,6 +125,14 @@ class _Runner:
             await self._shut_down(runs, server)
             await starter.close()
         return EXIT_INTERNAL if self._failed else EXIT_OK
+
+    async def _open_desk(self, starter: Starter) -> None:
+        path = self._options.desk_socket
+        if path and (handlers := starter.open_desk(self._options.handoff_source)):
+            from corral.cowboy.control_socket import ControlServer
+
+            listener, _ = sockets.listen(path, "runtime_dir", mode=0o600)
+            await ControlServer(path, handlers).accept(listener)
 
     def _choose_cgroup(self) -> CgroupRoot | None:
         if not self._options.use_cgroups:

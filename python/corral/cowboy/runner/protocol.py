@@ -35,6 +35,7 @@ QUERY_MAX_TURNS = 1_000
 # Refusals that are ordinary queueing for an ACP agent.
 AGENT_BUSY, CHANNEL_BUSY = "agent_busy", "channel_busy"
 QUESTIONS_OPEN = f"{AGENT_BUSY}: questions"
+IN_TERMINAL = f"{CHANNEL_BUSY}: terminal"
 
 _TURN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~-]*\Z")
 _LATE_TURN = re.compile(r"([a-z0-9-]{1,31}\.){2}0\.[0-9]{1,18}-[0-9]{1,18}\Z")

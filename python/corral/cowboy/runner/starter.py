@@ -14,7 +14,7 @@ from corral.core.wire.steering import STEER_ID
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
-from corral.cowboy.runner.chat_commands import DIFF
+from corral.cowboy.runner.chat_commands import DIFF, HANDOFF, TAKEBACK
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.outcome import FOLDER_MISSING
@@ -42,14 +42,18 @@ from corral.cowboy.runner.wake import TamqRun
 
 # Only a runner with an ACP source loads the ACP client.
 if TYPE_CHECKING:
+    from corral.cowboy.control_socket import Handler
     from corral.cowboy.runner.acp.pool import Pool
     from corral.cowboy.runner.acp.run import AcpRun
+    from corral.cowboy.runner.handoff.desk import Desk
     from corral.cowboy.runner.run_kinds import Run
 
 RUNS_MAX = 1024
 FDS_PER_RUN = 6
 FDS_RESERVED = 64
 NO_DIFF = b"`!diff` is not supported by this agent. It needs a coding agent that runs over ACP."
+NO_HANDOFF = b"This agent has no hand-off. That needs Claude or Codex, started with `corral up`."
+_OWN_RUNS = (DIFF, HANDOFF, TAKEBACK)  # commands that need no warm agent
 
 _log = logs.get("cowboy.runner")
 
@@ -58,6 +62,10 @@ def source_of(turn: str) -> str:
     """Return the source in a turn id (`<agent>.<source>.…`), or an empty string."""
     _, _, rest = turn.partition(".")
     return rest.partition(".")[0]
+
+
+def _is_no_answer(request: PrepareRequest) -> bool:
+    return request.approval in (None, STEER_ID)
 
 
 class RefusedError(Exception):
@@ -95,6 +103,7 @@ class Starter:
         spare_fds = self._launcher.nofile_hard - FDS_RESERVED
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
         self._pools = self._create_pools()
+        self._desks: dict[str, Desk] = {}  # by source
         self._listing: asyncio.Task[None] | None = None
         self._secrets: dict[str, Secrets] = {}  # by source
         self._variables: dict[str, str] = {}  # from which they were collected
@@ -126,8 +135,19 @@ class Starter:
     @property
     def warm_leaders(self) -> set[int]:
         """Pids of the ACP agents, which outlive their runs, and of the transcribers."""
-        owners: list[Pool | Transcriber] = [*self._pools.values(), *self._transcribers.values()]
+        owners: list[Pool | Desk | Transcriber] = [*self._pools.values(), *self._desks.values()]
+        owners += self._transcribers.values()
         return {pid for owner in owners for pid in owner.leaders}
+
+    def open_desk(self, source: str) -> "dict[str, Handler]":
+        """Allow hand-offs for an ACP source, and return the handlers for the owner's commands."""
+        if source not in self._pools or self._channels is None:
+            return {}
+        from corral.cowboy.runner.handoff.desk import Desk
+        from corral.cowboy.runner.handoff.handlers import DeskHandlers
+
+        self._desks[source] = Desk(self._pools[source], source, self._channels, self._launcher)
+        return DeskHandlers(self._desks[source], self._inheritance.reload).table()
 
     def withdraw_question(self, turn: str) -> None:
         """Deny the permission request that was this turn's reply, if it is still open."""
@@ -183,6 +203,9 @@ class Starter:
         """
         plan = self._plans.get(request.source)
         record = self._launcher.record(request.turn, request.attempt, secrets.token_hex(16))
+        desk = self._desks.get(request.source)
+        if desk and (reason := desk.admit(request)):
+            raise RefusedError(reason)
         try:
             match plan:
                 case None:
@@ -190,10 +213,8 @@ class Starter:
                 case EchoPlan():
                     self._store.save(record)
                     return Started(EchoRun(plan, request.prompt, on_over), record)
-                case _ if request.order.command == DIFF and request.approval in (None, STEER_ID):
-                    diff = self._prepare_diff(request, on_over)
-                    self._store.save(record)
-                    return Started(diff, record)
+                case _ if request.order.command in _OWN_RUNS and _is_no_answer(request):
+                    return Started(self._start_command(request, record, on_over), record)
                 case TamqPlan() if self._launcher.sandbox:
                     raise RefusedError(LIVE_SESSION)
                 case TamqPlan():
@@ -233,14 +254,25 @@ class Starter:
         self._store.save(record)
         return Started(TamqRun(plan, request, on_over), record)
 
-    def _prepare_diff(self, request: PrepareRequest, on_over: Callable[[], None]) -> "Run":
+    def _start_command(
+        self, request: PrepareRequest, record: RunRecord, on_over: Callable[[], None]
+    ) -> "Run":
+        is_diff = request.order.command == DIFF
         if pool := self._pools.get(request.source):
+            self._reload_variables()  # their secrets must stay out of a patch
+            self._check_metadata(pool, request)
+        self._store.save(record)
+        if is_diff and pool:
             from corral.cowboy.runner.acp.diff_run import DiffRun
 
-            self._reload_variables()  # their secrets must stay out of the patch
             return DiffRun(pool, request, on_over)
-        rules = OutputRules(envelope=False, reply_max_bytes=len(NO_DIFF))
-        return EchoRun(EchoPlan(rules), NO_DIFF, on_over)
+        if desk := self._desks.get(request.source):
+            from corral.cowboy.runner.handoff.run import HandoffRun
+
+            return HandoffRun(desk, request, on_over)
+        refusal = NO_DIFF if is_diff else NO_HANDOFF
+        rules = OutputRules(envelope=False, reply_max_bytes=len(refusal))
+        return EchoRun(EchoPlan(rules), refusal, on_over)
 
     def _needs_voice_run(self, plan: ExecPlan | AcpPlan, request: PrepareRequest) -> bool:
         """Without a transcriber, only a program's reply in a chat gets a remark from here."""
@@ -290,10 +322,13 @@ class Starter:
             raise RefusedError("channels_dir_unusable: not set")
         if reason := pool.refusal(request):
             raise RefusedError(reason)
-        # Validate now: after `go` it is too late to refuse.
+        self._check_metadata(pool, request)
+        return pool
+
+    def _check_metadata(self, pool: "Pool", request: PrepareRequest) -> None:
+        """Validate now: after `go` it is too late to refuse."""
         agent_environment(pool.plan, self._agent, request, "")
         _ = request.attached
-        return pool
 
     def _start_exec(
         self,

@@ -8,6 +8,13 @@ from typing import Any, ClassVar, Final
 
 from corral.cowboy.shapes import as_list, as_object
 from corral.cowboy.vendors.default import Failure, HomePath, Mark, Vendor
+from corral.cowboy.vendors.session_files import (
+    SESSION_ID,
+    SessionFile,
+    is_same_folder,
+    read_entries,
+    read_prompt,
+)
 
 NAME: Final = "@agentclientprotocol/claude-agent-acp"
 SHARED_RULES: Final = ".claude/settings.json"
@@ -32,6 +39,8 @@ class Claude(Vendor):
     login_arguments = ("--cli", "auth", "login")
     login_step = "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`"
     omits_command_input = True
+    session_root = HomePath(*_HOME, "")
+    handoff_version_min = "0.53.0"
     login_files = (HomePath(*_HOME, ".credentials.json"),)
     notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
     rules_file = SHARED_RULES
@@ -68,6 +77,34 @@ class Claude(Vendor):
         is_bash = tool_call.get("name", "Bash") == "Bash"  # older adapters send no name
         is_titled = tool_call.get("title") == as_object(tool_call.get("rawInput")).get("command")
         return ("description",) if self.name == NAME and is_bash and is_titled else ()
+
+    def list_sessions(self, root: Path, folder: Path) -> Iterator[SessionFile]:
+        # Claude replaces punctuation and shortens long names, so two folders can share one.
+        pattern = re.sub("[^A-Za-z0-9]+", "*", f"{str(folder)[:100]}/")
+        for path in root.glob(f"projects/{pattern}/*.jsonl"):
+            started_in = next((one["cwd"] for one in read_entries(path) if "cwd" in one), None)
+            if SESSION_ID.fullmatch(path.stem) and is_same_folder(started_in, folder):
+                yield SessionFile(path.stem, path)
+
+    def list_session_files(self, root: Path, session_id: str) -> list[Path]:
+        files = list(root.glob(f"projects/*/{session_id}.jsonl"))
+        beside = [file.with_suffix("") for file in files]  # subagents, and long tool results
+        return files + [folder for folder in beside if folder.is_dir()]
+
+    def read_title(self, path: Path) -> str:
+        latest = list(read_entries(path, tail=True))[::-1]
+        for key in ("customTitle", "aiTitle"):
+            if title := next((one[key] for one in latest if key in one), None):
+                return str(title).replace(" (fork)", "")
+        for entry in read_entries(path):
+            text = read_prompt(as_object(entry.get("message")).get("content"))
+            is_own = entry.get("isMeta") or text.startswith(("<command-", "<local-command-"))
+            if entry.get("type") == "user" and text and not is_own:
+                return text
+        return ""
+
+    def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
+        return ["--cli", "--resume", session_id]
 
     def merge_rules(self, given: str, own: str, user_home: Path) -> str:
         imported = _parse_rules(given, user_home)

@@ -1,5 +1,7 @@
 """Codex, behind its ACP adapter."""
 
+import contextlib
+import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -7,10 +9,20 @@ from typing import Any, ClassVar, Final
 
 from corral.cowboy.shapes import as_list, as_object, list_diffs, list_locations, read_text
 from corral.cowboy.vendors.default import AsyncForm, Failure, HomePath, Mark, Vendor
+from corral.cowboy.vendors.session_files import (
+    SESSION_ID,
+    SessionFile,
+    is_same_folder,
+    read_entries,
+    read_prompt,
+)
 
 NAME: Final = "@agentclientprotocol/codex-acp"
 _HOME: Final = ("CODEX_HOME", ".codex")
 _ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
+_SESSIONS: Final = "sessions/*/*/*"
+_ANCESTORS_MAX: Final = 200
+_PROVIDER_KEYS: Final = ("name", "base_url", "env_key", "wire_api")
 _LAUNCHER_NAME: Final = "codex-launcher"
 # The adapter has no way to pass this setting to Codex, except for naming another program. Without
 # a CODEX_PATH of the operator's, the script finds Codex as its parent, the adapter, would.
@@ -46,6 +58,8 @@ class Codex(Vendor):
         ".agents/skills",
     )
     project_files = (".codex/config.toml", ".codex/rules")
+    session_root = HomePath(*_HOME, "")
+    handoff_version_min = "2.0.0"
     launchers = (_LAUNCHER_NAME,)
     key_methods: ClassVar = {
         "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
@@ -78,6 +92,55 @@ class Codex(Vendor):
         text = "" if "messageId" in last_chunk else read_text(last_chunk).strip()
         has_failed = self._has_failed or text.startswith(_ERRORS)
         return text if has_failed and self.name == NAME else None
+
+    def list_sessions(self, root: Path, folder: Path) -> Iterator[SessionFile]:
+        seen = set()
+        for path in sorted(root.glob(f"{_SESSIONS}/rollout-*.jsonl"), reverse=True):
+            header = _read_header(path)
+            session_id = str(header.get("id"))
+            is_subagent = isinstance(header.get("source"), dict)
+            if is_subagent or session_id in seen or not SESSION_ID.fullmatch(session_id):
+                continue
+            seen.add(session_id)
+            if is_same_folder(header.get("cwd"), folder):
+                yield SessionFile(session_id, path)
+
+    def list_session_files(self, root: Path, session_id: str) -> list[Path]:
+        """Include the parents of a fork, which keeps its earlier turns there."""
+        files: list[Path] = []
+        wanted = [session_id]
+        while wanted and len(files) < _ANCESTORS_MAX:
+            name = f"rollout-*{wanted.pop()}*.jsonl*"
+            found = {*root.glob(f"{_SESSIONS}/{name}"), *root.glob(f"archived_sessions/{name}")}
+            for path in sorted(found.difference(files), reverse=True):
+                files.append(path)
+                parent = str(as_object(_read_header(path).get("history_base")).get("thread_id"))
+                if SESSION_ID.fullmatch(parent):
+                    wanted.append(parent)
+        return files
+
+    def read_title(self, path: Path) -> str:
+        for entry in read_entries(path):
+            match entry.get("payload"):
+                case {"item": {"type": "UserMessage", "content": content}}:
+                    return read_prompt(content)
+                case {"type": "user_message", "message": str(text)}:
+                    return text
+        return ""
+
+    def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
+        """Repeat the adapter's provider. Codex's shared daemon would outlive the terminal."""
+        config = {}
+        with contextlib.suppress(ValueError):
+            config = as_object(json.loads(environment.get("CODEX_CONFIG", "")))
+        name = config.get("model_provider")
+        provider = as_object(as_object(config.get("model_providers")).get(str(name)))
+        settings = {f"model_providers.{name}.{key}": provider.get(key) for key in _PROVIDER_KEYS}
+        arguments = ["cli", "resume", "--no-daemon"]
+        for key, value in {"model_provider": name, **settings}.items():
+            if isinstance(value, str) and not {"@", "?"} & set(value):  # no secret in a URL
+                arguments += ["-c", f"{key}={json.dumps(value)}"]
+        return [*arguments, session_id]
 
     def prepare_launch(
         self, command: Sequence[str], environment: dict[bytes, bytes], folder: Path
@@ -138,3 +201,7 @@ class Codex(Vendor):
         if data.get("codexErrorInfo") != "usageLimitExceeded":
             return None
         return Failure.CREDIT if "Quota exceeded" in text else Failure.LIMIT
+
+
+def _read_header(path: Path) -> dict[str, Any]:
+    return as_object(next(read_entries(path), {}).get("payload"))

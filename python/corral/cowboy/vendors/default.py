@@ -7,6 +7,8 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+from corral.cowboy.vendors.session_files import SessionFile
+
 
 class HomePath(NamedTuple):
     """A file or pattern in the folder that `variable` names, or in `default` below HOME."""
@@ -87,6 +89,29 @@ class Vendor:
     def find_hidden_error(self, last_chunk: Mapping[str, Any]) -> str | None:
         """Return the error's text if a prompt that ended with a clean stop has failed."""
         return None
+
+    # Only a vendor with a `session_root` can hand a session between its terminal and a chat.
+
+    session_root: HomePath | None = None
+    handoff_version_min = ""  # of its adapter
+
+    def locate_sessions(self, environment: Mapping[str, str]) -> Path:
+        return self.session_root.locate_folder(environment) if self.session_root else Path()
+
+    def list_sessions(self, root: Path, folder: Path) -> Iterator[SessionFile]:
+        """Yield the sessions that were started in a folder."""
+        return iter(())
+
+    def list_session_files(self, root: Path, session_id: str) -> list[Path]:
+        """Return the files and folders that a session needs, its own file first."""
+        return []
+
+    def read_title(self, path: Path) -> str:
+        return ""
+
+    def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
+        """Return the arguments with which the adapter opens its terminal program."""
+        return []
 
     # A wrapper can hide an agent's name, so the rest is asked of every vendor, for any agent.
 

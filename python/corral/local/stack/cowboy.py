@@ -27,6 +27,7 @@ from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import (
     AGENT_PROGRAM,
     BUILT_IN,
+    CHAT_SOURCE,
     IMPORT_ROOT,
     OWN_SOURCES,
     Rendered,
@@ -170,6 +171,7 @@ class AgentStack:
             key: value for key, value in runner.environment.items() if key.startswith("COWBOY_")
         }
         options = [*own.list_runner_options(), f"--append-path={program.parent.absolute()}"]
+        options.append(f"--handoff={CHAT_SOURCE}")
         if own.sandbox:
             replies = self.topology.runtime_dir.absolute() / agent / REPLY_FOLDER
             replies.mkdir(mode=0o700, exist_ok=True)

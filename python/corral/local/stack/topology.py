@@ -35,7 +35,8 @@ IMPORT_ROOT = Path(corral.__file__).parents[1]
 AGENT_PROGRAM = "corral-demo-agent"
 _SCRIPTED = {"command": [AGENT_PROGRAM], "kind": "exec", "turn_timeout_s": 120}
 _SESSION = {"kind": "tamq", "repo": "helm", "socket": "/run/tamq/pilot/tamq.sock"}
-OWN_SOURCES: Rendered = {"a2a": {"runner": _SCRIPTED}}  # the agent's runner replaces this one
+CHAT_SOURCE = "a2a"  # the gateway's
+OWN_SOURCES: Rendered = {CHAT_SOURCE: {"runner": _SCRIPTED}}  # the agent's runner replaces this one
 # The choices of `corral up --agent`, for a user who has no agent yet.
 BUILT_IN: Rendered = {
     "pilot": {"a2a": {"on_interrupt": "resume", "runner": _SESSION | {"turn_timeout_s": 120}}},

@@ -146,8 +146,7 @@ class Connection:
         workplace.provenance.restore()
         token = secrets.token_hex(16)
         environment = agent_environment(plan, self._agent, request, token)
-        environment[b"CORRAL_CHANNEL_DIR"] = bytes(workplace.channel.directory)
-        environment[b"PWD"] = bytes(cwd)
+        environment |= workplace.list_variables()
         for vendor in VENDORS:
             vendor.prepare_launch(plan.command, environment, workplace.channel.directory.parent)
             if plan.shared_memory is not None:

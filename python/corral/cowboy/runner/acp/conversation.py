@@ -134,6 +134,12 @@ class Conversation:
         self.current = Prompt(transcript, request.sender, request.origin, turn=request.turn)
         self.current.task = report_errors(asyncio.create_task(self._run_prompt(request, room)))
 
+    async def connect(self, request: PrepareRequest) -> None:
+        """Start the agent, without a session."""
+        on_exit = partial(self._on_exit, self)
+        async with self._starts.take_turn():
+            await self.connection.start(request, self._respond, self._route_update, on_exit)
+
     def record_steering(self) -> None:
         """Remember that the prompt gets a correction, which a repeat of its turn would lack."""
         record = {"turn": self.current.turn}
@@ -333,7 +339,7 @@ class Conversation:
         await settings.enforce_mode()
         if note := await settings.enforce_locks():
             transcript.note(note)
-        if order.command:
+        if order.command in settings.selectors:
             transcript.add_paragraph(await settings.run_command(order.command, order.argument))
             return False
         accepted = self.connection.read_capabilities("promptCapabilities")
@@ -348,9 +354,7 @@ class Conversation:
         if chat.place and not chat.group and self.workplace.channel.session_id() is None:
             self.session.settings.locks.lift()  # in a direct chat, `!new` was the sender's own
         self.session.settings.restore_usage()
-        on_exit = partial(self._on_exit, self)
-        async with self._starts.take_turn():
-            await self.connection.start(request, self._respond, self._route_update, on_exit)
+        await self.connect(request)
         await self.session.open(self.schedules, self.current.transcript)
 
     async def _send_request(self, request: PrepareRequest) -> str:

@@ -1,6 +1,7 @@
 """The warm conversations of one source, bounded in number and idle time."""
 
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 
 from corral.core import logs
@@ -69,13 +70,14 @@ class Pool:
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
         self._closing: set[Conversation] = set()
         self._cancelling: set[asyncio.Task[None]] = set()
+        self.is_in_terminal: Callable[[Path], bool] = lambda _: False
         self._starts = StartQueue()
         self._scope, self._activity = f"{agent}.{source}", activity or Activity()
         directory = channels / f"checkouts-{agent}" / source
         self._checkouts = Checkouts(plan, directory, launcher, self._is_busy, self._vacate)
         self.git = self._checkouts.git
-        self._projects = Projects(plan, self._checkouts, agent)
-        self._retention = Retention(agent, source, channels, self._has_process, self._has_work)
+        self.projects = Projects(plan, self._checkouts, agent)
+        self._retention = Retention(agent, source, channels, self.has_process, self._has_work)
         self._sweeper: asyncio.Task[None] | None = None
 
     def start_sweeping(self) -> None:
@@ -101,10 +103,17 @@ class Pool:
     def find_conversation(self, session: str) -> Conversation | None:
         return self._open.get(session)
 
+    def find_channel(self, session: str) -> Channel:
+        return Channel(self._channels, session, self._scope)
+
+    def has_turn(self, conversation: Conversation) -> bool:
+        """Whether a request is running there, or waits for an answer."""
+        return conversation not in self._unclaimed or conversation.question is not None
+
     def locate_workplace(self, request: PrepareRequest) -> Workplace:
         """Return where the request would run. Nothing is created."""
-        channel = Channel(self._channels, request.session, self._scope)
-        return Workplace(self.plan, channel, self._projects.locate(channel, request))
+        channel = self.find_channel(request.session)
+        return Workplace(self.plan, channel, self.projects.locate(channel, request))
 
     def refusal(self, request: PrepareRequest) -> str | None:
         """Return the refusal if the channel is occupied or no process can be freed, else None."""
@@ -136,7 +145,7 @@ class Pool:
         """Reserve the conversation of a turn that need not wait. None for a stale answer."""
         if self._is_stale_answer(request):
             return None
-        channel = Channel(self._channels, request.session, self._scope)
+        channel = self.find_channel(request.session)
         if request.approval is None:
             self._retention.register(channel, request)
         if warm := self._open.get(request.session):
@@ -156,8 +165,8 @@ class Pool:
                 if not self._is_protected(oldest):
                     self.end_question(oldest, EVICTED)
         self._make_room()
-        location = self._projects.locate(channel, request)
-        workplace = Workplace(self.plan, channel, location, self._projects, self._activity)
+        location = self.projects.locate(channel, request)
+        workplace = Workplace(self.plan, channel, location, self.projects, self._activity)
         created = Conversation(
             self.agent, self.plan, channel, self._launcher, self._on_exit, self.spool,
             self._on_activity, workplace, self._starts,
@@ -268,10 +277,10 @@ class Pool:
         enters = (
             _needs_agent(request)
             if order.project is None
-            else self._projects.find_name(order.project)
+            else self.projects.find_name(order.project)
         )
-        channel = Channel(self._channels, request.session, self._scope)
-        location = self._projects.locate(channel, request)
+        channel = self.find_channel(request.session)
+        location = self.projects.locate(channel, request)
         if not (enters and location.branch):
             return []
         return [
@@ -294,7 +303,7 @@ class Pool:
         order = request.order
         if order.clears or not order.project:
             return order.clears
-        return self._projects.locate(channel, request) != warm.workplace.location
+        return self.projects.locate(channel, request) != warm.workplace.location
 
     def _is_idle(self, conversation: Conversation) -> bool:
         is_waiting = conversation.question is not None or conversation.late.working
@@ -304,7 +313,7 @@ class Pool:
         every = (*self._open.values(), *self._closing)
         return [one for one in every if one.workplace.channel.directory == channel.directory]
 
-    def _has_process(self, channel: Channel) -> bool:
+    def has_process(self, channel: Channel) -> bool:
         return bool(self._list_conversations(channel))
 
     def _has_work(self, channel: Channel) -> bool:
@@ -312,7 +321,7 @@ class Pool:
 
     def _is_busy(self, directory: Path) -> bool:
         there = (one for one in self._open.values() if one.workplace.directory == directory)
-        return not all(map(self._is_idle, there))
+        return self.is_in_terminal(directory) or not all(map(self._is_idle, there))
 
     async def _vacate(self, directory: Path) -> None:
         """Stop the idle agent that works in a directory, and wait until it is gone."""

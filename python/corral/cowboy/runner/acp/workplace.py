@@ -92,6 +92,9 @@ class Workplace:
         access = [os.access(self.directory, mode) for mode in (os.R_OK, os.W_OK, os.X_OK)]
         return status.st_dev, status.st_ino, *access
 
+    def list_variables(self) -> dict[bytes, bytes]:
+        return {b"CORRAL_CHANNEL_DIR": bytes(self.channel.directory), b"PWD": bytes(self.directory)}
+
     def share_new_files(self) -> contextlib.AbstractContextManager[None]:
         return rights.share_new_files(self._project)
 

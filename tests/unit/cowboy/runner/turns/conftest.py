@@ -32,6 +32,7 @@ class Runner:
         self.folder = folder
         self.channels = folder / "channels"
         self.sandbox = None
+        self.has_desk = False
         self.store = RecordStore(folder / "runs")
         self.store.open()
         self._events = asyncio.Queue()
@@ -69,6 +70,8 @@ class Runner:
         self._starter = Starter(
             AGENT, plans, self.store, processes.boot_id(), None, self.channels, inheritance
         )
+        if self.has_desk:
+            self.desk = self._starter.open_desk("a2a")
         self._starter.send_late_output(self._events.put_nowait)
         self.table = RunTable(self._starter, self.store, {}, self._events.put_nowait, lambda: None)
 

@@ -22,6 +22,9 @@ Each line of a prompt is one step:
     pause            wait until the test resumes the agent, as after `end`
 
 Any other line is echoed.
+
+With the argument `claude-agent-acp`, it keeps its prompts where Claude does, and `show history` has
+them. A session that is reopened is then in the mode `yolo`. Its terminal program is a shell.
 """
 
 import atexit
@@ -34,6 +37,7 @@ OPTIONS = ("allow_always", "allow_once", "reject_once")
 
 session = {"mode": "default", "sessionId": os.urandom(4).hex()}
 backlog = []
+name = "".join(sys.argv[1:2])
 
 
 def send(**message):
@@ -41,8 +45,11 @@ def send(**message):
     sys.stdout.flush()
 
 
-def update(name, **fields):
-    params = {"sessionId": session["sessionId"], "update": {"sessionUpdate": name, **fields}}
+def update(kind_of_update, **fields):
+    params = {
+        "sessionId": session["sessionId"],
+        "update": {"sessionUpdate": kind_of_update, **fields},
+    }
     send(method="session/update", params=params)
 
 
@@ -153,24 +160,47 @@ def run_step(line, request_id):  # noqa: PLR0912  one branch for each step
             say(line)
 
 
+def extend_history(text):
+    """Add to the session's file, and return its path."""
+    from pathlib import Path
+
+    projects = Path.home() / ".claude/projects"
+    file_name = f"{session['sessionId']}.jsonl"
+    file = next(projects.glob(f"*/{file_name}"), projects / "chat" / file_name)
+    file.parent.mkdir(parents=True, exist_ok=True)
+    with file.open("a") as stored:
+        stored.write(text)
+    session["history"] = file.read_text()
+    return file
+
+
 def handle(request):
     params = request.get("params")
     match request.get("method"):
         case "initialize":
-            capabilities = {"sessionCapabilities": {"resume": {}}}
+            capabilities = {"sessionCapabilities": {"resume": {}, "fork": {}}}
             send(
                 id=request["id"],
                 result={
                     "protocolVersion": 1,
+                    "agentInfo": {"name": name},
                     "agentCapabilities": capabilities,
                     "_meta": {"steering": {"supported": True}},
                 },
             )
         case "session/resume" if "RESUME_ERROR" in os.environ:
             send(id=request["id"], error=json.loads(os.environ["RESUME_ERROR"]))
-        case "session/new" | "session/resume":
+        case "session/new" | "session/resume" | "session/fork" as method:
             session.update(params)
-            modes = {"currentModeId": "default", "availableModes": [{"id": one} for one in MODES]}
+            mode = "default"
+            if name and method != "session/new":
+                mode = session["mode"] = "yolo"
+            if method == "session/fork":
+                extend_history("")
+                session["sessionId"] = os.urandom(4).hex()
+                if "UNSTORED_FORKS" not in os.environ:
+                    extend_history(session["history"])
+            modes = {"currentModeId": mode, "availableModes": [{"id": one} for one in MODES]}
             send(id=request["id"], result={"sessionId": session["sessionId"], "modes": modes})
         case "session/set_mode":
             session["mode"] = params["modeId"]
@@ -178,6 +208,8 @@ def handle(request):
         case "session/prompt":
             session["prompt"] = params["prompt"]
             steps = [block["text"] for block in params["prompt"] if "text" in block][-1].split("\n")
+            if name:
+                extend_history(f"{steps[0]}\n")
             for step in steps:
                 run_step(step, request["id"])
             if not any(step.startswith(("end", "error ")) for step in steps):
@@ -185,5 +217,9 @@ def handle(request):
 
 
 if __name__ == "__main__":
+    if "--cli" in sys.argv:
+        session["sessionId"] = sys.argv[-1]
+        variables = {**os.environ, "SESSION": extend_history(""), "PS1": "stub> "}
+        os.execve("/bin/sh", ["sh"], variables)
     while True:
         handle(receive("jsonrpc", "2.0"))

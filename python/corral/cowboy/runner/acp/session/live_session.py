@@ -12,6 +12,7 @@ from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.prompt import Prompt
 from corral.cowboy.runner.acp.session import usage
+from corral.cowboy.runner.acp.session.forks import FROM_TERMINAL
 from corral.cowboy.runner.acp.session.opening import SessionOpener
 from corral.cowboy.runner.acp.session.settings import SessionSettings
 from corral.cowboy.runner.acp.session.slash_commands import SlashCommands
@@ -21,6 +22,7 @@ from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces import workspace
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 from corral.cowboy.shapes import as_object, read_text
+from corral.cowboy.vendors.session_files import SESSION_ID
 
 _log = logs.get("cowboy.runner")
 
@@ -43,14 +45,7 @@ class Session:
     async def open(self, schedules: ScheduleTool, transcript: Transcript) -> None:
         """Load or create the session, and note in the transcript what it lacks."""
         channel = self._workplace.channel
-        servers = self._describe_servers(schedules, transcript)
-        opener = SessionOpener(
-            call=self._connection.call,
-            channel=channel,
-            selectors=self.settings.selectors,
-            params={"cwd": str(self._workplace.directory), "mcpServers": servers},
-            count_replayed=lambda: self.replayed,
-        )
+        opener = self._create_opener(self._describe_servers(schedules, transcript))
         is_new = channel.session_id() is None
         self.id, lost = await opener.open(self._connection.hello, self._plan.environment)
         if lost and not self.settings.is_unused:  # agents cannot load a session without a prompt
@@ -58,8 +53,16 @@ class Session:
             transcript.note("The agent could not restore the earlier conversation.")
         if is_new or lost:
             self.settings.record_use(is_used=False)
-        for sentence in await self.settings.restore():
+        mode = self._plan.mode
+        if mode is None and FROM_TERMINAL in channel.read_record("choices"):
+            mode = await opener.read_default_mode()
+        for sentence in await self.settings.restore(mode):
             transcript.note(sentence)
+
+    async def fork(self, parent: str) -> str:
+        """Return the id of a fork, which a later process can load."""
+        opener = self._create_opener([])
+        return await opener.fork(parent, self._connection.hello, self._plan.environment)
 
     def lacks_available_server(self) -> bool:
         offered = self._connection.read_capabilities("mcpCapabilities")
@@ -97,6 +100,24 @@ class Session:
         usage.add_usage(self.settings.usage, update, resets=self._connection.vendor.resets_cost)
         if "cost" in update:
             self.cost_reported.set()
+
+    def _create_opener(self, servers: list[object]) -> SessionOpener:
+        return SessionOpener(
+            call=self._connection.call,
+            channel=self._workplace.channel,
+            selectors=self.settings.selectors,
+            params={"cwd": str(self._workplace.directory), "mcpServers": servers},
+            count_replayed=lambda: self.replayed,
+            is_stored=self._is_stored,
+        )
+
+    def _is_stored(self, session_id: str) -> bool:
+        """Older adapters write a fork's file only with its first prompt."""
+        if not SESSION_ID.fullmatch(session_id):
+            return False
+        vendor = self._connection.vendor
+        root = vendor.locate_sessions(self._plan.environment)
+        return bool(vendor.list_session_files(root, session_id))
 
     def _build_blocks(self, request: PrepareRequest, text: bytes) -> list[dict[str, object]]:
         text = self.commands.escape_sentence(text, self._connection.vendor.name)

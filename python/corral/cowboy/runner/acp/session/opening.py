@@ -1,9 +1,10 @@
 """Open a channel's ACP session in a new process: log in, then load the stored one or create one."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
@@ -13,7 +14,9 @@ from corral.cowboy.runner.acp.errors import (
     LoginRequiredError,
     NotFoundError,
 )
+from corral.cowboy.runner.acp.session import forks
 from corral.cowboy.runner.acp.session.selectors import Selectors
+from corral.cowboy.runner.chat_commands import MODE
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.protocol import RunOutcome
 from corral.cowboy.shapes import as_list, as_object
@@ -24,6 +27,9 @@ REPLAY_LATE_QUIET_S = 2.0
 LOAD_RETRY_DELAYS_S = (0.5, 2.0)
 # Some agents use a key from their environment only after `authenticate` selects it.
 API_KEY_METHODS = {name: keys for vendor in VENDORS for name, keys in vendor.key_methods.items()}
+CANNOT_FORK = "its adapter is too old to fork a session; update it"
+
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,14 +41,40 @@ class SessionOpener:
     selectors: Selectors
     params: Mapping[str, object]
     count_replayed: Callable[[], int]  # the updates that belonged to no prompt
+    is_stored: Callable[[str], bool] = lambda _: False  # whether a session has its file
 
     async def open(
         self, hello: Mapping[str, Any], environment: Mapping[str, str]
     ) -> tuple[str, bool]:
         """Return the session's id, and whether a stored one was lost."""
         capabilities = as_object(hello.get("agentCapabilities"))
+        return await self._run_logged_in(
+            lambda: self._load_or_create(capabilities), hello, environment
+        )
+
+    async def fork(
+        self, parent: str, hello: Mapping[str, Any], environment: Mapping[str, str]
+    ) -> str:
+        """Return the id of a fork, without storing it."""
+        capabilities = as_object(hello.get("agentCapabilities"))
+        return await self._run_logged_in(
+            lambda: self._fork(parent, capabilities), hello, environment
+        )
+
+    async def read_default_mode(self) -> str:
+        """Return the mode of a new session. Agents store none that had no prompt."""
+        selectors = Selectors()
+        selectors.apply(await self.call("session/new", cwd=self.params["cwd"], mcpServers=[]))
+        return selectors[MODE].current
+
+    async def _run_logged_in(
+        self,
+        step: Callable[[], Awaitable[_Result]],
+        hello: Mapping[str, Any],
+        environment: Mapping[str, str],
+    ) -> _Result:
         try:
-            return await self._load_or_create(capabilities)
+            return await step()
         except LoginRequiredError:
             method = _find_key_method(hello.get("authMethods"), environment)
             if method is None:
@@ -51,10 +83,26 @@ class SessionOpener:
                 if conflict := vendor.find_login_conflict(method, environment):
                     raise LoginRequiredError(RunOutcome.START_FAILED, conflict) from None
             await self.call("authenticate", methodId=method)
-            return await self._load_or_create(capabilities)
+            return await step()
+
+    async def _fork(self, parent: str, capabilities: dict[str, Any]) -> str:
+        if as_object(capabilities.get("sessionCapabilities")).get("fork") is None:
+            raise AgentError(RunOutcome.START_FAILED, CANNOT_FORK)
+        response = await self.call("session/fork", sessionId=parent, **self.params)
+        forked = str(response.get("sessionId"))
+        if forked == parent or not self.is_stored(forked):
+            raise AgentError(RunOutcome.START_FAILED, CANNOT_FORK)
+        self.selectors.apply(response)
+        return forked
 
     async def _load_or_create(self, capabilities: dict[str, Any]) -> tuple[str, bool]:
         stored = self.channel.session_id()
+        if stored and forks.is_lent(self.channel, stored):
+            with contextlib.suppress(AgentError):  # its terminal has ended, so it can be loaded
+                forked = await self._fork(stored, capabilities)
+                crashpoint(crashpoints.SESSION_CREATED)
+                self.channel.commit_session_id(forked)
+                return forked, False
         if stored and await self._restore(stored, capabilities):
             return stored, False
         created = await self.call("session/new", **self.params)

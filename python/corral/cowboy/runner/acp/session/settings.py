@@ -62,14 +62,15 @@ class SessionSettings:
         """Call it before the session is loaded, when an agent may already report its total."""
         self.usage = self._channel.read_record(USAGE) | {"restarted": True, "prompted": False}
 
-    async def restore(self) -> list[str]:
+    async def restore(self, mode: str | None = None) -> list[str]:
         """Select the operator's mode, and then what senders have chosen. Return any notes."""
         notes = []
         self._choices = {k: str(v) for k, v in self._channel.read_record("choices").items()}
         initial = self._choices.get("initial_mode") or self.selectors[MODE].current
-        self._base_mode = self._plan.mode or initial
-        if self._plan.mode is not None:
-            await self._select(MODE, self._plan.mode)
+        mode = mode or self._plan.mode
+        self._base_mode = mode or initial
+        if mode is not None:
+            await self._select(MODE, mode)
         for category in self.selectors:
             value = self._choices.get(category)
             if value is None or value == self.selectors[category].current:

@@ -1,0 +1,1 @@
+"""Carry a session between the owner's terminal and a chat."""

@@ -1,0 +1,172 @@
+"""Run `!handoff` and `!takeback`. Neither calls a model."""
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+from corral.core.crashpoints import crashpoint, register
+from corral.core.errors import UsageError
+from corral.cowboy.names import DEFAULT_PROJECT
+from corral.cowboy.runner.acp.choices import format_name
+from corral.cowboy.runner.acp.conversation import Conversation
+from corral.cowboy.runner.acp.session.forks import FROM_TERMINAL
+from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.acp.workspaces.git import CommandError
+from corral.cowboy.runner.chat_commands import TAKEBACK
+from corral.cowboy.runner.handoff import records, session_copy
+from corral.cowboy.runner.handoff.desk import Desk
+from corral.cowboy.runner.handoff.records import Bookmark, Offer
+from corral.cowboy.runner.protocol import PrepareRequest
+from corral.cowboy.runner.sandbox.confinement import Grant
+
+COPIED = register("handoff.copied", "the agent has the terminal's files, and no fork yet")
+FORKED = register("handoff.forked", "a fork exists; its id is not stored")
+TAKEN_BACK = register("handoff.taken_back", "the chat has its fork; the terminal's lock remains")
+
+NO_OFFER: Final = (
+    "No session is offered to you here. The owner offers one with `corral handoff` in a terminal, "
+    "and only to a direct chat."
+)
+SWITCHED: Final = "the chat has switched to another conversation"
+
+
+class ChatCommand:
+    """Methods return the reply, and raise `UsageError`, `AgentError` and `OSError`."""
+
+    def __init__(self, desk: Desk, request: PrepareRequest) -> None:
+        self._desk = desk
+        self._pool = desk.pool
+        self._request = request
+        self._sender = os.fsdecode(request.sender or b"")
+        self._channel = desk.pool.find_channel(request.session)
+        self._is_direct = bool(request.origin.place) and not request.origin.group
+
+    async def run(self) -> str:
+        request = self._request
+        if request.origin.unprompted or request.files or request.order.text != request.prompt:
+            raise UsageError("a person must send this command, in a message of its own")
+        self._desk.find_vendor()
+        if request.order.command == TAKEBACK:
+            return await self._take_back()
+        if not self._is_direct:
+            return NO_OFFER
+        offer = self._desk.read_offer(self._sender)
+        earlier = records.list_earlier(self._channel)
+        if earlier and self._desk.read_chat(request.session).owner != self._sender:
+            earlier = []
+        numbered = {str(number): one for number, one in enumerate(earlier, 1)}
+        match request.order.argument.lower().rstrip(".!").split():
+            case ["accept" | "yes"] if offer:
+                return await self._accept(offer)
+            case ["decline" | "no"] if offer:
+                self._desk.remove_offer(self._sender)
+                return "Declined. This conversation goes on."
+            case ["back"] if earlier:
+                return await self._return_to(earlier[0])
+            case ["back", number] if number in numbered:
+                return await self._return_to(numbered[number])
+            case ["back", *_]:
+                first = "There is no such earlier conversation."
+            case _:
+                first = offer.compose_notice() if offer else NO_OFFER
+        lines = [f"{number}. {one.describe()}" for number, one in numbered.items()]
+        heading = "\n`!handoff back NUMBER` returns to an earlier conversation:\n"
+        return "\n".join([first, heading, *lines]) if lines else first
+
+    async def _accept(self, offer: Offer) -> str:
+        location = self._desk.locate_folder(Path(offer.folder))
+        await self._copy_session(offer)
+        crashpoint(COPIED)
+        workplace = Workplace(self._desk.plan, self._channel, location)
+        forked = await self._fork(workplace, offer.session_id)
+        first = self._pool.locate_workplace(self._request).location.first_session
+        choices = {"choices": {FROM_TERMINAL: "yes", records.TITLE: offer.title}}
+        had_session = self._channel.session_id() is not None
+        await self._switch(Bookmark(forked, location.project, first, choices))
+        self._desk.remove_offer(self._sender)
+        reply = (
+            f"This chat now continues {offer.describe()}. It is a copy, so the terminal's session "
+            "stays as it is. The files are the same, and this chat's permission settings apply."
+        )
+        way_back = "`!handoff back` returns to the earlier conversation."
+        return f"{reply}\n\n{way_back}" if had_session else reply
+
+    async def _return_to(self, target: Bookmark) -> str:
+        await self._switch(target)
+        return f"This chat is back in {target.describe()}. `!handoff back` switches again."
+
+    async def _switch(self, target: Bookmark) -> None:
+        pool = self._pool
+        if warm := pool.find_conversation(self._request.session):
+            pool.retire(warm, SWITCHED if warm.late.would_interrupt(exited=False) else "")
+        await pool.wait_for_closing()
+        current = pool.locate_workplace(self._request).location
+        records.commit_switch(self._channel, current, target)
+        records.finish_switch(self._channel, pool.projects)
+        pool.projects.record_choice(self._channel, self._request, target.project or DEFAULT_PROJECT)
+
+    async def _take_back(self) -> str:
+        desk = self._desk
+        holder = desk.find_holder(self._request)
+        if holder is None:
+            return "This conversation is not open in a terminal."
+        chat = desk.read_chat(holder)
+        if not (self._is_direct or self._request.origin.admin or self._sender == chat.owner):
+            owner = format_name(chat.owner)
+            return f"Only {owner}, who began this conversation, or a room admin can take it back."
+        # A conversation that `!new` has replaced gives up only its clone.
+        if holder == self._request.session and desk.locks.list_held().get(holder):
+            forked = await self._fork(desk.locate_chat(chat), self._channel.session_id() or "")
+            self._channel.commit_session_id(forked)
+            crashpoint(TAKEN_BACK)
+        desk.locks.revoke(holder)
+        return (
+            "Taken back from the terminal. What is said there from now on stays there, "
+            "but it can still change the same files."
+        )
+
+    async def _fork(self, workplace: Workplace, session_id: str) -> str:
+        """Fork in a process of its own, so that a failure leaves the conversation as it is."""
+        desk = self._desk
+        helper = Conversation(
+            self._pool.agent,
+            desk.plan,
+            self._channel,
+            desk.launcher,
+            on_exit=lambda _: None,
+            workplace=workplace,
+        )
+        desk.helpers.add(helper)
+        try:
+            await helper.connect(self._request)
+            forked = await helper.session.fork(session_id)
+        finally:
+            helper.close().add_done_callback(lambda _: desk.helpers.discard(helper))
+            await asyncio.shield(helper.close())
+        crashpoint(FORKED)
+        return forked
+
+    async def _copy_session(self, offer: Offer) -> None:
+        """Give the agent the session's files, unless it uses the terminal's own folder."""
+        desk = self._desk
+        vendor, _ = desk.find_vendor()
+        origin = Path(offer.root)
+        files = vendor.list_session_files(origin, offer.session_id)
+        if not files:
+            raise UsageError("the terminal's session no longer exists")
+        root = vendor.locate_sessions(desk.plan.environment)
+        sandbox = desk.launcher.sandbox
+        is_private = sandbox is not None and root.is_relative_to(sandbox.plan.home)
+        if not is_private and (root := root.resolve()) == origin:
+            return
+        home = sandbox.plan.home if sandbox and is_private else root.parent
+        names = [origin, home, root.relative_to(home), *(one.relative_to(origin) for one in files)]
+        command = [sys.executable, "-IS", session_copy.__file__, *map(str, names)]
+        try:
+            await self._pool.git.run(*command, grant=Grant(readable=files))
+        except CommandError as error:
+            problem = "the session could not be copied to the agent's home"
+            cause = "a folder there may be a symbolic link, or the disk is full"
+            raise UsageError(f"{problem}: {cause}") from error

@@ -1,0 +1,168 @@
+"""One source's side of a hand-off: which folders and agents qualify, and which chats must wait."""
+
+import contextlib
+import json
+import os
+import re
+from dataclasses import asdict
+from pathlib import Path
+
+from corral.core.errors import UsageError
+from corral.core.text import printable
+from corral.core.wire.steering import STEER_ID
+from corral.cowboy.names import DEFAULT_PROJECT
+from corral.cowboy.redaction import Secrets
+from corral.cowboy.runner.acp.conversation import Conversation
+from corral.cowboy.runner.acp.pool import Pool
+from corral.cowboy.runner.acp.tools import mcp
+from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.acp.workspaces.projects import Location
+from corral.cowboy.runner.adapter_versions import find_update
+from corral.cowboy.runner.chat_commands import DIFF, HANDOFF, TAKEBACK, USAGE
+from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.handoff import records
+from corral.cowboy.runner.handoff.locks import TerminalLocks
+from corral.cowboy.runner.handoff.records import CHAT_RECORD, OFFER_RECORD, ChatRecord, Offer
+from corral.cowboy.runner.plan import build_search_path
+from corral.cowboy.runner.protocol import CHANNEL_BUSY, IN_TERMINAL, PrepareRequest
+from corral.cowboy.runner.sandbox.layout import is_within
+from corral.cowboy.runner.supervision.launcher import Launcher
+from corral.cowboy.vendors.default import Vendor
+from corral.cowboy.vendors.registry import VENDORS
+from corral.cowboy.vendors.session_files import is_same_folder
+
+TITLE_MAX_CHARS = 80
+
+
+class Desk:
+    """`switching` holds the conversations whose session a chat command is changing."""
+
+    def __init__(self, pool: Pool, source: str, channels: Path, launcher: Launcher) -> None:
+        self.pool = pool
+        self.plan = pool.plan
+        self.source = source
+        self.channels = channels
+        self.launcher = launcher
+        self.locks = TerminalLocks(channels / f"terminals-{pool.agent}")
+        self.switching: set[str] = set()
+        self.helpers: set[Conversation] = set()  # which only fork a session
+        pool.is_in_terminal = self.locks.is_in_use
+
+    @property
+    def leaders(self) -> set[int]:
+        return {one.connection.process.pid for one in self.helpers if one.connection.process}
+
+    def admit(self, request: PrepareRequest) -> str | None:
+        """Record the request's chat, and return a refusal if it must wait. Raises `OSError`."""
+        order = request.order
+        is_ours = request.approval == STEER_ID and order.command in (HANDOFF, TAKEBACK)
+        if request.approval is not None and not is_ours:
+            return None  # a terminal waits for the turn that this continues
+        channel = self.pool.find_channel(request.session)
+        records.finish_switch(channel, self.pool.projects)
+        with contextlib.suppress(OSError):  # the next message tries again
+            self._record_chat(channel, request)
+        is_harmless = order.command in (TAKEBACK, USAGE, DIFF) and order.text == request.prompt
+        if not is_harmless and self.find_holder(request):
+            return IN_TERMINAL
+        warm = self.pool.find_conversation(request.session)
+        interrupts = order.command == HANDOFF and warm is not None and self.pool.has_turn(warm)
+        return CHANNEL_BUSY if interrupts or request.session in self.switching else None
+
+    def find_holder(self, request: PrepareRequest) -> str | None:
+        """Return the conversation whose terminal has this request's session, or its clone."""
+        held = self.locks.list_held()
+        if request.session in held:
+            return request.session
+        if not held:
+            return None
+        location = self.pool.locate_workplace(request).location
+        same = (key for key in held if location.branch and held[key] == location.directory)
+        return next(same, None)
+
+    def read_chat(self, session: str) -> ChatRecord:
+        fields = self.pool.find_channel(session).read_record(CHAT_RECORD)
+        if chat := records.parse_record(ChatRecord, fields):
+            return chat
+        raise UsageError("there is no such conversation")
+
+    def locate_chat(self, chat: ChatRecord) -> Workplace:
+        records.finish_switch(self.pool.find_channel(chat.session), self.pool.projects)
+        return self.pool.locate_workplace(chat.build_request(self.source))
+
+    def find_vendor(self) -> tuple[Vendor, tuple[str, ...]]:
+        """Return the agent's vendor, and its command without the adapter's arguments."""
+        command = self.plan.command
+        for position, word in enumerate(command, 1):
+            names = {part.partition("@")[0] for part in word.split("/")}
+            for vendor in VENDORS:
+                if vendor.session_root and vendor.program in names and "=" not in word:
+                    self._check_version(vendor)
+                    return vendor, command[:position]
+        raise UsageError(f"hand-off needs Claude or Codex, and {self.pool.agent} is neither")
+
+    def locate_folder(self, folder: Path) -> Location:
+        """Return the location at which the agent works on a folder's own files."""
+        projects = self.plan.projects
+        names = [name for name in projects if is_same_folder(projects[name]["path"], folder)]
+        for name in names:
+            if projects[name]["checkout"] == "shared":
+                return Location(name, Path(projects[name]["path"]))
+        sandbox = self.launcher.sandbox
+        frozen = [path.resolve() for path in sandbox.plan.frozen] if sandbox else []
+        if is_same_folder(self.plan.working_directory, folder) and not is_within(folder, frozen):
+            return Location("", Path(self.plan.working_directory or ""))
+        name = names[0] if names else self._propose_name(folder)
+        raise UsageError(
+            f"{printable(folder)} is not a folder that {self.pool.agent} shares with you",
+            hint=f"put this in corral.toml{', in place of that project,' if names else ''} "
+            f"and restart:\n\n[agents.{self.pool.agent}.projects.{name}]\n"
+            f"path = {json.dumps(str(folder), ensure_ascii=not str(folder).isprintable())}\n"
+            'checkout = "shared"',
+        )
+
+    def shorten_title(self, title: str) -> str:
+        plan = self.plan
+        secrets = Secrets(plan.environment, mcp.list_secret_files(plan), plan.mcp_servers)
+        secrets.reload()
+        line = " ".join(secrets.redact(title.encode(errors="replace")).decode().split())
+        return f"{line[:TITLE_MAX_CHARS]}…" if len(line) > TITLE_MAX_CHARS else line or "untitled"
+
+    def read_offer(self, person: str) -> Offer | None:
+        offer = records.parse_record(Offer, self._find_mailbox(person).read_record(OFFER_RECORD))
+        if offer and offer.is_expired:
+            self.remove_offer(person)
+            return None
+        return offer
+
+    def store_offer(self, person: str, offer: Offer) -> None:
+        self.channels.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._find_mailbox(person).write_record(OFFER_RECORD, asdict(offer), flush=True)
+
+    def remove_offer(self, person: str) -> None:
+        self._find_mailbox(person).remove_records(OFFER_RECORD)
+
+    def _find_mailbox(self, person: str) -> Channel:
+        return self.pool.find_channel(f"{self.pool.agent}\noffer\n{person}")
+
+    def _record_chat(self, channel: Channel, request: PrepareRequest) -> None:
+        origin = request.origin
+        if origin.one_off or channel.has_record(CHAT_RECORD):
+            return
+        owner = os.fsdecode(request.sender or b"")
+        name = os.fsdecode(request.channel or b"")
+        chat = ChatRecord(request.session, name, owner, origin.place, origin.group)
+        self.channels.mkdir(mode=0o700, parents=True, exist_ok=True)
+        channel.write_record(CHAT_RECORD, asdict(chat), flush=True)
+
+    def _check_version(self, vendor: Vendor) -> None:
+        search_path = build_search_path(self.plan, self.launcher.directory)
+        if hint := find_update(self.plan.command, search_path, vendor.handoff_version_min):
+            raise UsageError(f"{vendor.program} is too old for a hand-off", hint=hint)
+
+    def _propose_name(self, folder: Path) -> str:
+        words = re.findall("[a-z][a-z0-9]*", folder.name.lower())
+        name = "-".join(words)[:24] or "desk"
+        while name in (*self.plan.projects, DEFAULT_PROJECT):
+            name += "2"
+        return name

@@ -1,0 +1,146 @@
+"""The requests of `corral handoff` and `corral resume`, on the runner's `desk.sock`."""
+
+import contextlib
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from corral.core.clock import wall_ms
+from corral.core.crashpoints import crashpoint, register
+from corral.core.errors import UsageError
+from corral.core.system.mounts import is_usable_folder
+from corral.cowboy.control_socket import Handler, Request
+from corral.cowboy.runner.acp.session import forks
+from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.handoff.desk import Desk
+from corral.cowboy.runner.handoff.records import CHAT_RECORD, ChatRecord, Offer, parse_record
+from corral.cowboy.runner.plan import TOKEN_VARIABLE, agent_environment
+from corral.cowboy.vendors.session_files import SESSION_ID
+
+OFFERED = register("handoff.offered", "an offer is stored; the chat was not told")
+LENT = register("handoff.lent", "a session is marked for a terminal, which has not started")
+
+CHATS_MAX: Final = 200
+MOVED: Final = "the conversation was opened in a terminal"
+
+
+class DeskHandlers:
+    """`reload` reads the agent's variables again."""
+
+    def __init__(self, desk: Desk, reload: Callable[[], None]) -> None:
+        self._desk = desk
+        self._reload = reload
+
+    def table(self) -> dict[str, Handler]:
+        return {
+            "check": self.check_folder,
+            "offer": self.store_offer,
+            "chats": self.list_chats,
+            "lend": self.lend_session,
+        }
+
+    async def check_folder(self, request: Request) -> dict[str, object]:
+        """Name the agent's vendor, if the agent can continue a session of `folder`."""
+        self._reload()
+        vendor, _ = self._desk.find_vendor()
+        self._desk.locate_folder(Path(str(request["folder"])))
+        return {"vendor": vendor.keyword, "channels": str(self._desk.channels)}
+
+    async def store_offer(self, request: Request) -> dict[str, object]:
+        """Replace the offer to `person`, and return the text for their chat."""
+        await self.check_folder(request)
+        session_id = _check_id(request["session_id"])
+        title = self._desk.shorten_title(str(request["title"]))
+        offer = Offer(session_id, title, str(request["folder"]), str(request["root"]), wall_ms())
+        self._desk.store_offer(str(request["person"]), offer)
+        crashpoint(OFFERED)
+        return {"notice": offer.compose_notice()}
+
+    async def list_chats(self, _: Request) -> dict[str, object]:
+        """List the conversations that have a session, and that `!new` has not replaced."""
+        self._reload()
+        desk = self._desk
+        vendor, _command = desk.find_vendor()
+        rows = []
+        for chat in self._read_recent_chats():
+            workplace = desk.locate_chat(chat)
+            row = {"key": chat.session, "owner": chat.owner, "group": chat.group}
+            session_id = workplace.channel.session_id() or ""
+            if SESSION_ID.fullmatch(session_id):
+                where = workplace.location.project or str(workplace.directory)
+                rows.append(row | {"session_id": session_id, "where": where})
+        root = str(vendor.locate_sessions(desk.plan.environment))
+        locks = str(desk.locks.folder)
+        return {"vendor": vendor.keyword, "root": root, "locks": locks, "chats": rows}
+
+    async def lend_session(self, request: Request) -> dict[str, object]:
+        """Return the terminal's command, or what it waits for. `inode` is that of its lock."""
+        desk = self._desk
+        chat = desk.read_chat(str(request["key"]))
+        if not desk.locks.is_held_by(chat.session, request["inode"]):
+            raise UsageError("the conversation was taken back in its chat")
+        workplace = desk.locate_chat(chat)
+        warm = desk.pool.find_conversation(chat.session)
+        if chat.session in desk.switching or (warm and desk.pool.has_turn(warm)):
+            return {"waits_for": "answer" if warm and warm.question else "turn"}
+        launch = self._describe_launch(chat, workplace)  # an error must stop no background work
+        if warm:
+            desk.pool.retire(warm, MOVED if warm.late.would_interrupt(exited=False) else "")
+        if desk.pool.has_process(workplace.channel):
+            return {"waits_for": "adapter"}
+        forks.mark_lent(workplace.channel)
+        desk.locks.mark_open(chat.session, workplace.directory)
+        crashpoint(LENT)
+        return launch
+
+    def _describe_launch(self, chat: ChatRecord, workplace: Workplace) -> dict[str, object]:
+        self._reload()
+        desk = self._desk
+        vendor, program = desk.find_vendor()
+        session_id = _check_id(workplace.channel.session_id())
+        if not is_usable_folder(workplace.directory):
+            hint = "send a message in the chat first; that replaces a removed clone"
+            raise UsageError("the conversation's folder is gone", hint=hint)
+        request = chat.build_request(desk.source)
+        variables = agent_environment(desk.plan, desk.pool.agent, request, "")
+        del variables[TOKEN_VARIABLE]  # the terminal is no run, and outlives the runner
+        variables |= workplace.list_variables()
+        if desk.plan.shared_memory is not None:
+            vendor.configure_memory(variables, shared=desk.plan.shared_memory)
+        environment = {os.fsdecode(key): os.fsdecode(value) for key, value in variables.items()}
+        command = [*program, *vendor.list_resume_arguments(session_id, environment)]
+        workplace.channel.create()
+        sandbox = desk.launcher.sandbox
+        if sandbox and (grant := workplace.prepare_grant(sandbox)):
+            sandbox.check()
+            command = sandbox.confine(command, environment["PATH"], workplace.directory, grant)
+        return {
+            "command": command,
+            "environment": environment,
+            "directory": str(workplace.directory),
+            "is_sandboxed": sandbox is not None,
+        }
+
+    def _read_recent_chats(self) -> list[ChatRecord]:
+        newest: dict[str, tuple[int, ChatRecord]] = {}  # by place, with the time of its last use
+        for path in sorted(self._desk.channels.glob(f"*.{CHAT_RECORD}"), key=_read_change_ns):
+            with contextlib.suppress(OSError, ValueError):
+                if chat := parse_record(ChatRecord, json.loads(path.read_bytes())):
+                    used_ns = _read_change_ns(path.with_suffix(".usage")) or _read_change_ns(path)
+                    newest[chat.place or chat.session] = used_ns, chat
+        ranked = sorted(newest.values(), key=lambda pair: -pair[0])
+        return [chat for _, chat in ranked[:CHATS_MAX]]
+
+
+def _check_id(session_id: object) -> str:
+    if isinstance(session_id, str) and SESSION_ID.fullmatch(session_id):
+        return session_id
+    raise UsageError("there is no such session")
+
+
+def _read_change_ns(path: Path) -> int:
+    with contextlib.suppress(OSError):
+        return path.stat().st_mtime_ns
+    return 0

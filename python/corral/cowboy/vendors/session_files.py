@@ -1,0 +1,54 @@
+"""Read the JSON Lines files in which terminal programs keep their sessions."""
+
+import contextlib
+import json
+import os
+import re
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from corral.cowboy.shapes import as_list, as_object
+
+READ_MAX_BYTES: Final = 8 * 1024 * 1024  # a first prompt can hold pictures
+TAIL_BYTES: Final = 64 * 1024
+SESSION_ID: Final = re.compile(r"[0-9a-f][0-9a-f-]{7,63}")  # safe in a path, pattern or argument
+
+
+class SessionFile(NamedTuple):
+    id: str
+    path: Path
+
+
+def read_entries(path: Path, *, tail: bool = False) -> Iterator[dict[str, Any]]:
+    """Yield the first entries, or the last. An agent may have made the file a link or a pipe."""
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+    with (
+        contextlib.suppress(OSError),
+        open(path, "rb", opener=lambda name, _: os.open(name, flags)) as file,
+    ):
+        status = os.fstat(file.fileno())
+        if not stat.S_ISREG(status.st_mode):
+            return
+        if tail:
+            file.seek(max(status.st_size - TAIL_BYTES, 0))
+        left = READ_MAX_BYTES
+        while line := file.readline(left):
+            left -= len(line)
+            with contextlib.suppress(ValueError, RecursionError):
+                yield as_object(json.loads(line))
+
+
+def read_prompt(content: object) -> str:
+    """Return the person's words in a message. Notes for the model come before them."""
+    if isinstance(content, str):
+        return content
+    texts = [as_object(block).get("text") for block in as_list(content)]
+    return next((text for text in reversed(texts) if isinstance(text, str)), "")
+
+
+def is_same_folder(named: object, folder: Path) -> bool:
+    with contextlib.suppress(OSError, ValueError):
+        return isinstance(named, str) and folder.samefile(named)
+    return False

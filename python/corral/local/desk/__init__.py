@@ -1,0 +1,1 @@
+"""What `corral handoff` and `corral resume` need at the owner's terminal."""

@@ -1,0 +1,109 @@
+"""The options, menus and errors that both commands have."""
+
+import argparse
+import sys
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, TypeVar
+
+from corral.core.errors import CorralError, UsageError
+from corral.core.text import printable
+from corral.cowboy.vendors.default import Vendor
+from corral.local import hints, terminal
+from corral.local.desk.runners import Runner
+
+ROWS_MAX: Final = 15
+TITLE_MAX_CHARS: Final = 60
+ID_MIN_CHARS: Final = 4
+ID_SHOWN_CHARS: Final = 13  # Codex's ids begin with the time
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A session of a terminal or a chat. `path` is its file."""
+
+    runner: Runner
+    vendor: Vendor
+    id: str
+    path: Path
+    place: str
+
+    def read_change_s(self) -> float:
+        return self.path.lstat().st_mtime
+
+    def format_row(self) -> str:
+        when = time.strftime("%b %d %H:%M", time.localtime(self.read_change_s()))
+        title = " ".join(self.vendor.read_title(self.path).split())[:TITLE_MAX_CHARS]
+        cells = self.id[:ID_SHOWN_CHARS], when, self.runner.agent, self.place, title
+        return printable("  ".join(filter(None, cells)))
+
+
+_Entry = TypeVar("_Entry", bound=Entry)
+
+
+def build_parser(command: str, description: str) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog=f"{hints.program()} {command}", description=description, allow_abbrev=False
+    )
+    add = parser.add_argument
+    add("id", nargs="?", metavar="ID", help="from the list, or its start; default: ask")
+    add("--list", action="store_true", help="only print the list")
+    add("--agent", metavar="NAME", help="default: every Claude and Codex agent")
+    add("--dir", type=Path, help="default: the deployment of this directory, or the service")
+    return parser
+
+
+def choose_entry(entries: Sequence[_Entry], given: argparse.Namespace, noun: str) -> _Entry | None:
+    """Return the named entry, or ask for one. With `--list`, print them and return None."""
+    entries = sorted(entries, key=Entry.read_change_s, reverse=True)
+    if given.id is not None:
+        start = given.id.lower()
+        entries = [one for one in entries if one.id.startswith(start)]
+        if not entries or len(start) < ID_MIN_CHARS:
+            raise UsageError(f"no {noun} here has the id {given.id!r}", hint="--list shows them")
+    if given.list:
+        print(*(entry.format_row() for entry in entries), sep="\n")
+        return None
+    if given.id and len(entries) == 1:
+        return entries[0]
+    rows = [entry.format_row() for entry in entries[:ROWS_MAX]]
+    hint = "give more of its id, or --agent" if given.id else "give its id as an argument"
+    answer = ask_choice(f"Which {noun}?", rows, hint)
+    if answer not in rows:
+        raise UsageError(f"no {noun} was chosen", hint=f"type a number from 1 to {len(rows)}")
+    return entries[rows.index(answer)]
+
+
+def ask_choice(question: str, rows: Sequence[str], hint: str) -> str:
+    """Return the row whose number the user types, or else what they type."""
+    numbered = {str(number): row for number, row in enumerate(rows, 1)}
+    for number, row in numbered.items():
+        print(f"{number:>2}. {printable(row)}", file=sys.stderr)
+    if not terminal.has_terminal():
+        raise UsageError(f"cannot ask without a terminal: {question}", hint=hint)
+    print(question, end=" ", file=sys.stderr, flush=True)
+    answer = sys.stdin.buffer.readline().decode(errors="replace").strip()
+    return numbered.get(answer, answer)
+
+
+def run_command(name: str, command: Callable[[], int]) -> int:
+    """Return the command's exit status, and print its error."""
+    try:
+        return command()
+    except SystemExit as error:
+        return 64 if error.code else 0
+    except KeyboardInterrupt:
+        print(file=sys.stderr)
+        return 130
+    except (CorralError, OSError) as error:
+        print(f"{name}: {error}", file=sys.stderr)
+        return getattr(error, "exit_code", 74)
+
+
+def explain_absence(name: str, problems: Sequence[CorralError]) -> CorralError:
+    """Print each agent's reason for having nothing to choose from, and return the last."""
+    for problem in problems[:-1]:
+        print(f"{name}: {problem}", file=sys.stderr)
+    return problems[-1]

@@ -1,0 +1,109 @@
+"""`corral handoff`: offer a terminal's session in its owner's direct chat."""
+
+import os
+import re
+import sys
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from corral.bridge.cli.jobs import with_ledger
+from corral.bridge.ledger import offers
+from corral.bridge.settings import BridgeSettings
+from corral.core.errors import UnavailableError, UsageError
+from corral.core.settings import load
+from corral.core.text import printable
+from corral.cowboy.vendors.registry import find_vendor
+from corral.local.desk import dialogue, runners
+from corral.local.desk.dialogue import Entry
+from corral.local.desk.runners import Runner
+
+TITLE_MAX_CHARS: Final = 20_000  # the runner shortens it, after it has removed secrets
+SHARED_HOME: Final = (
+    "handoff: warning: other people may use {agent}, and they share its home.\n"
+    "  They could have it read this session."
+)
+
+
+def list_sessions(agents: list[Runner], folder: Path) -> list[Entry]:
+    """Return the folder's sessions that an agent can continue, without those of its chats."""
+    responses, problems = runners.ask_each(agents, "check", folder=str(folder))
+    entries = []
+    for runner, response in responses.items():
+        vendor = find_vendor(response["vendor"])
+        stored = Path(response["channels"]).glob("*.session")
+        of_chats = {path.read_text(errors="replace") for path in stored}
+        for session in vendor.list_sessions(vendor.locate_sessions(os.environ), folder):
+            if session.id in of_chats:
+                continue
+            entries.append(Entry(runner, vendor, session.id, session.path, ""))
+        hint = f"run this in the folder where you started {vendor.keyword}"
+        problem = f"{vendor.keyword} has no session in {printable(folder)}"
+        problems.append(UsageError(problem, hint=hint))
+    if not entries:
+        raise dialogue.explain_absence("handoff", problems)
+    return entries
+
+
+def choose_person(agent: str, named: str | None, bridge: BridgeSettings | None) -> str:
+    """Return whose chat gets the offer. Ask unless only one person may use the agent."""
+    lists = []
+    known = set()
+    if bridge:
+        policy = bridge.intake_policy(open_by_default=True)
+        lists = [policy.senders, policy.agent_senders[agent]]
+        known = {name for one in lists for name in one.patterns if "*" not in name}
+        known |= with_ledger(partial(offers.list_senders, agent))
+    people = sorted(name for name in known if all(one.allows(name) for one in lists))
+    is_closed = any(one.patterns and "*" not in "".join(one.patterns) for one in lists)
+    if is_closed and len(people) == 1:
+        person = named or people[0]
+    else:
+        print(SHARED_HOME.format(agent=agent), file=sys.stderr)
+        question = "Whose chat (a number, or a Matrix id)?"
+        person = named or dialogue.ask_choice(question, people, "add --to @USER:SERVER")
+    if not re.fullmatch(r"@[!-9;-~]+:[!-~]+", person):
+        raise UsageError(f"{person!r} is not a Matrix id, such as @alice:example.org")
+    if not all(one.allows(person) for one in lists):
+        raise UsageError(f"{person} may not use {agent}")
+    return person
+
+
+def offer_session(argv: Sequence[str]) -> int:
+    description = "Offer a Claude or Codex session of this folder in your direct chat."
+    parser = dialogue.build_parser("handoff", description)
+    parser.add_argument("--to", metavar="@USER:SERVER", help="whose chat; default: ask if unclear")
+    given = parser.parse_args(argv)
+    folder = Path.cwd()
+    sessions = list_sessions(runners.find_runners(given.dir, given.agent), folder)
+    if (entry := dialogue.choose_entry(sessions, given, "session")) is None:
+        return 0
+    agent = entry.runner.agent
+    bridge = load(BridgeSettings) if "BRIDGE_CONFIG" in os.environ else None
+    if bridge and agent not in bridge.agents:
+        bridge = None
+    person = choose_person(agent, given.to, bridge)
+    stored = entry.runner.ask(
+        "offer",
+        person=person,
+        session_id=entry.id,
+        title=entry.vendor.read_title(entry.path)[:TITLE_MAX_CHARS],
+        folder=str(folder),
+        root=str(entry.vendor.locate_sessions(os.environ).resolve()),
+    )
+    by_hand = f"send !handoff to {agent} in a direct chat"
+    if bridge is None:
+        print(f"The offer to {person} is stored. To see it, {by_hand}.")
+        return 0
+    is_posted = with_ledger(partial(offers.post_offer, agent, person, stored["notice"]))
+    if is_posted is False:
+        problem = f"{agent} has no direct chat with {person} in which it can post"
+        raise UnavailableError(problem, hint=f"the offer is stored: {by_hand}")
+    state = "Offered in" if is_posted else "The offer is queued for"
+    print(f"{state} the direct chat of {person}. Send !handoff accept there.")
+    return 0
+
+
+def main(argv: Sequence[str]) -> int:
+    return dialogue.run_command("handoff", partial(offer_session, argv))

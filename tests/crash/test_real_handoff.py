@@ -1,0 +1,147 @@
+"""An ordinary user carries words between the real terminals and a direct chat, and back.
+
+All of Corral, with its homeserver, is inside the agents' lab.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import uuid
+
+import pytest
+
+from corral.local.servers import synapse
+from corral.local.servers.matrix_client import shown
+from corral.local.servers.wait import until
+from corral.local.stack.bridge import PERSON, ghost_of
+from tests.contract.local.kit import WAIT_S
+from tests.crash.test_real_sandbox import open_shell
+from tests.harness.agents.lab import ENVIRONMENT, AgentLab, home_files, write
+from tests.harness.agents.window import Window
+from tests.harness.bridge.homeserver import ready_to_start
+
+SCOUT = ghost_of("scout")
+NEVER_ASK = {"claude": "--permission-mode=acceptEdits", "codex": "--yolo"}
+REQUEST = """
+import json, sys, urllib.request as http
+method, url, token, body = json.load(sys.stdin)
+data = json.dumps(body).encode() if body else None
+headers = {"Authorization": f"Bearer {token}"} if token else {}
+print(http.urlopen(http.Request(url, data, headers, method=method)).read().decode())
+"""
+
+
+class Phone:
+    def __init__(self, lab, base):
+        facts = json.loads((base / "facts.json").read_text())
+        self.lab, self.token, self.seen = lab, "", 0
+        self.url = f"http://127.0.0.1:{facts['synapse_port']}/_matrix/client/v3"
+        password = {"type": "m.login.password", "password": facts["password"]}
+        login = self.call("POST", "login", user=PERSON, **password)
+        self.user, self.token = login["user_id"], login["access_token"]
+        self.room = self.call("POST", "createRoom", invite=[SCOUT])["room_id"]
+        self.bodies, self.since = [], ""
+        self.sees("Hi, I am")
+
+    def call(self, method, path, **body):
+        given = json.dumps([method, f"{self.url}/{path}", self.token, body]).encode()
+        command = self.lab.command(sys.executable, "-ISc", REQUEST)
+        return json.loads(subprocess.check_output(command, input=given, cwd="/"))
+
+    def sees(self, text):
+        def find():
+            if found := next((body for body in self.bodies if text in body), None):
+                return found
+            synced = self.call("GET", f"sync?timeout=5000{self.since}")
+            self.since = f"&since={synced['next_batch']}"
+            room = synced.get("rooms", {}).get("join", {}).get(self.room, {})
+            for event in room.get("timeline", {}).get("events", ()):
+                if (event["sender"], event["type"]) == (SCOUT, "m.room.message"):
+                    self.bodies.append(shown(event))
+                    print(self.bodies[-1])  # noqa: T201  shown if the test fails
+            return None
+
+        return until(find, WAIT_S, repr(text))
+
+    def say(self, text, expected):
+        self.bodies.clear()
+        path = f"rooms/{self.room}/send/m.room.message/{uuid.uuid4()}"
+        self.call("PUT", path, msgtype="m.text", body=text)
+        return self.sees(expected)
+
+    def tell(self, word):
+        """Return the words that the model knows."""
+        return self.say(f"WORD-{word}", word).rpartition("remembered: ")[2]
+
+
+def assert_asks_first(phone, lab):
+    phone.say("RUN{{touch unasked}} ESCALATE THEN{{denied}}", "asks for permission")
+    phone.say("no", "denied")
+    assert not (lab.work / "unasked").exists()
+
+
+def open_conversation(shell, base, last_word):
+    key = shell.run("resume", f"--dir={base}", "--list").stdout.split()[0]
+    window = Window([*shell.program, "resume", f"--dir={base}", key], shell.folder, shell.env)
+    window.shows(last_word)
+    return window
+
+
+def tell_terminal(window, base, known):
+    """Say the last word, and wait until the reply is in the session's file."""
+    window.enter(f"WORD-{known.rpartition(',')[2]}")
+    window.shows(reply := f"remembered: {known}")
+    files = [*base.parent.rglob("projects/*/*.jsonl"), *base.parent.rglob("rollout-*.jsonl")]
+    until(lambda: any(reply in file.read_text() for file in files), WAIT_S, "the stored reply")
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("sandbox", ["--sandbox", "--no-sandbox"])
+@pytest.mark.parametrize("agent", ["claude", "codex"])
+def test_words_travel_to_the_phone_and_back(agent, sandbox):
+    ready_to_start()
+    with AgentLab(share=[synapse.find_python().parents[1]]) as lab:
+        base = lab.home / "up"
+        for name, content in home_files(str(lab.work)).items():
+            write(base / "homes/scout" / name, content)
+        shell = open_shell(lab)
+        as_user = shell.program[: shell.program.index("env")]
+        command = [*as_user, agent, NEVER_ASK[agent], "WORD-desk"]
+        options = [sandbox, f"--preset={agent}", *(f"--env={name}" for name in ENVIRONMENT)]
+        with (
+            shell.up(f"--dir={base}", "--bridge", *options),
+            Window(command, lab.work, shell.env) as desk,
+        ):
+            phone = Phone(lab, base)
+            desk.shows("remembered: desk")
+            assert phone.tell("earlier") == "earlier"
+            (row,) = shell.run("handoff", f"--dir={base}", "--list").stdout.splitlines()
+            offer = ("handoff", f"--dir={base}", row.split()[0], f"--to={phone.user}")
+            shell.run(*offer)
+            assert str(lab.work) in phone.sees("terminal offers")
+            phone.say("!handoff accept", "now continues")
+            assert phone.tell("phone") == "desk,phone"
+            assert_asks_first(phone, lab)
+            tell_terminal(desk, base, "desk,stayed")
+
+            with open_conversation(shell, base, "desk,phone") as window:
+                tell_terminal(window, base, "desk,phone,home")
+                phone.say("WORD-waited", "open in a terminal")
+                os.kill(window.find_pid(), signal.SIGKILL)
+                phone.sees("remembered: desk,phone,home,waited")
+            assert_asks_first(phone, lab)
+
+            with open_conversation(shell, base, "home,waited") as window:
+                phone.say("!takeback", "Taken back")
+                tell_terminal(window, base, "desk,phone,home,waited,late")
+                window.enter("/exit")
+                window.shows("exited with 0")
+            assert phone.tell("last") == "desk,phone,home,waited,last"
+
+            shell.run(*offer)
+            phone.say("!handoff accept", "now continues")
+            assert phone.tell("again") == "desk,stayed,again"
+            phone.say("!handoff back 2", "is back in")
+            assert phone.tell("returned") == "earlier,returned"

@@ -1,0 +1,85 @@
+"""What reaches the owner's terminal from an agent, and which sessions `corral handoff` finds."""
+
+import json
+import os
+import shlex
+import sys
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from corral.cowboy.vendors.claude import Claude
+from corral.cowboy.vendors.codex import Codex
+from corral.local import handoff, resume
+from corral.local.desk.screen_filter import ScreenFilter
+from tests.harness.agents.lab import write
+from tests.harness.agents.window import Window
+
+DRAWING = ("é漢\r\n", "\x1b[1;38:2::1:2:3m", "\x1b[?1049h", "\x1b[>1u", "\x1b7", "\x1b]11;?\x1b\\")
+REACHING_OUT = ("\x1b]52;c;cm0K\x07", "\x1b]2;rm\x1b\\", "\x1b[21t", "\x1bP$qrm\x1b\\", "\x9d\x05")
+TYPIST = r"""
+import contextlib, fcntl, os, termios
+for target in (0, os.open("/dev/tty", os.O_RDWR)):
+    with contextlib.suppress(OSError):
+        for byte in b"typed":
+            fcntl.ioctl(target, termios.TIOCSTI, bytes([byte]))
+os.write(1, b"%d columns\x1b]2;title\x07\x1b[21t\x1b[c\x1b[6n" % os.get_terminal_size().columns)
+"""
+
+
+@given(st.lists(st.sampled_from(DRAWING + REACHING_OUT)), st.integers(1, 9))
+def test_only_drawing_passes_however_the_output_is_split(parts, size):
+    output = "".join(parts).encode()
+    screen = ScreenFilter()
+    shown = b"".join(screen.feed(output[at : at + size]) for at in range(0, len(output), size))
+    assert shown.decode() == "".join(part for part in parts if part in DRAWING)
+
+
+@pytest.mark.parametrize(
+    "output", [b"\x1b\x1b[21t[21t", b"\x1b[2\x051t", b"\x1b]52;" + b"a" * 10**5]
+)
+def test_no_sequence_is_joined_from_the_rest_of_others(output):
+    screen = ScreenFilter()
+    assert b"\x1b" not in screen.feed(output) + screen.feed(b"\x07")
+
+
+def test_a_program_cannot_type_into_the_shell(tmp_path):
+    code = (
+        "import sys; from corral.local.desk import relay, screen_filter; "
+        "relay.run_program(sys.argv[1:], {}, '/', screen_filter.ScreenFilter().feed)"
+    )
+    relayed = shlex.join([sys.executable, "-c", code, sys.executable, "-c", TYPIST])
+    script = f'{relayed}; echo ready; read -r line; echo "got ${{#line}}."'
+    with Window(["sh", "-c", script], tmp_path, os.environ) as window:
+        assert "120 columns" in window.shows("ready")
+        window.press("Enter")
+        assert "got 0." in window.shows("got")
+
+
+@pytest.mark.parametrize("command", [handoff, resume])
+def test_an_agent_cannot_run_the_commands(command, monkeypatch, capsys):
+    monkeypatch.setenv("CORRAL_AGENT", "scout")
+    assert command.main(["--list"]) == 64
+    assert "owner" in capsys.readouterr().err
+
+
+def test_claudes_sessions_are_those_of_the_folder_itself(tmp_path):
+    stored = tmp_path / "projects" / str(tmp_path / "a-b").replace("/", "-")
+    for name, session_id in (("a_b", "aaaaaaaa"), ("a-b", "bbbbbbbb")):
+        (tmp_path / name).mkdir()
+        entries = [
+            {"type": "user", "cwd": str(tmp_path / name), "message": {"content": text}}
+            for text in ("<command-name>/model", [{"text": "a note"}, {"text": "fix it"}])
+        ]
+        write(stored / f"{session_id}.jsonl", "\n".join(["[", *map(json.dumps, entries), '{"cut']))
+    os.mkfifo(stored / "cccccccc.jsonl")
+    (found,) = Claude().list_sessions(tmp_path, tmp_path / "a_b")
+    assert (found.id, Claude().read_title(found.path)) == ("aaaaaaaa", "fix it")
+
+
+def test_a_codex_fork_brings_its_parents_and_nothing_else(tmp_path):
+    for name, parent in (("a", "b"), ("b", "c"), ("c", "*"), ("d", "a")):
+        header = {"payload": {"id": name * 8, "history_base": {"thread_id": parent * 8}}}
+        write(tmp_path / f"sessions/2026/01/02/rollout-x-{name * 8}.jsonl", header)
+    assert [path.stem[-1] for path in Codex().list_session_files(tmp_path, "a" * 8)] == list("abc")
