@@ -36,7 +36,7 @@ WITH requests AS (
                  OR state <> 'pending' AND greatest(due_at, lease_expires_at) < now() - $12::interval
                  -- The time in the queue and before an answer does not count.
                  OR state <> 'pending'
-                AND coalesce(wait_cause, '') NOT IN ('busy', 'questions', 'conversation')
+                AND coalesce(wait_cause, '') NOT IN ('busy', 'questions', 'conversation', 'terminal')
                 AND greatest(created_at, prepared_at, task_known_at, reply_pending_at)
                     < now() - $13::interval THEN 'stuck'
                WHEN wait_cause IS NOT NULL THEN 'queued'

@@ -1,9 +1,11 @@
 """The state that every kind of run has."""
 
+import asyncio
 from collections.abc import Callable
 
 from corral.cowboy.runner.outcome import Cause
 from corral.cowboy.runner.protocol import RunIdentity, RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.tasks import report_errors
 
 
 class BaseRun:
@@ -35,3 +37,30 @@ class BaseRun:
     def _finish(self, result: RunResult | None) -> None:
         self.result, self.phase = result, RunPhase.FINISHED
         self._on_over()
+
+
+class TaskRun(BaseRun):
+    """A run that is one task in the runner. `_conclude` must finish it, even if it never went."""
+
+    _task: asyncio.Task[None] | None = None
+
+    def go(self) -> None:
+        self.phase = RunPhase.RUNNING
+        self._task = report_errors(asyncio.create_task(self._run()))
+        self._task.add_done_callback(lambda _: self._conclude())
+
+    def end(self, cause: Cause, note: str) -> None:
+        if self.ending:
+            return
+        self._cause = cause
+        self._note = note
+        if self._task is None:
+            self._conclude()
+        else:
+            self._task.cancel()
+
+    async def _run(self) -> None:
+        raise NotImplementedError
+
+    def _conclude(self) -> None:
+        raise NotImplementedError

@@ -21,10 +21,9 @@ from corral.cowboy.runner.acp.workspaces.working_tree import (
     RepositoryError,
     WorkingTree,
 )
-from corral.cowboy.runner.base_run import BaseRun
-from corral.cowboy.runner.outcome import Cause, notice, with_attachments
-from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunPhase, RunResult
-from corral.cowboy.runner.tasks import report_errors
+from corral.cowboy.runner.base_run import TaskRun
+from corral.cowboy.runner.outcome import notice, with_attachments
+from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunResult
 
 TIMEOUT_S = 60.0
 COMMITS_SHOWN_MAX = 20
@@ -37,35 +36,19 @@ _Item = TypeVar("_Item")
 _log = logs.get("cowboy.runner")
 
 
-class DiffRun(BaseRun):
+class DiffRun(TaskRun):
     """A problem is an ordinary reply, so that it is no failure of the agent's."""
 
     def __init__(self, pool: Pool, request: PrepareRequest, on_over: Callable[[], None]) -> None:
         super().__init__(on_over)
         self._pool = pool
         self._request = request
-        self._task: asyncio.Task[None] | None = None
         plan = pool.plan
         if warm := pool.find_conversation(request.session):
             self._secrets = warm.secrets
         else:
             self._secrets = Secrets(plan.environment, mcp.list_secret_files(plan), plan.mcp_servers)
         self._reply = Transcript(plan.output, self._secrets)
-
-    def go(self) -> None:
-        self.phase = RunPhase.RUNNING
-        self._task = report_errors(asyncio.create_task(self._run()))
-        self._task.add_done_callback(lambda _: self._conclude())
-
-    def end(self, cause: Cause, note: str) -> None:
-        if self.ending:
-            return
-        self._cause = cause
-        self._note = note
-        if self._task is None:
-            self._conclude()
-        else:
-            self._task.cancel()
 
     def _conclude(self) -> None:
         if self.ending:

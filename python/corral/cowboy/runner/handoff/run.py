@@ -6,41 +6,24 @@ from collections.abc import Callable
 from corral.core.errors import UsageError
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.errors import AgentError
-from corral.cowboy.runner.base_run import BaseRun
+from corral.cowboy.runner.base_run import TaskRun
 from corral.cowboy.runner.handoff.commands import ChatCommand
 from corral.cowboy.runner.handoff.desk import Desk
-from corral.cowboy.runner.outcome import Cause, notice
-from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunPhase, RunResult
-from corral.cowboy.runner.tasks import report_errors
+from corral.cowboy.runner.outcome import notice
+from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunResult
 
 TIMEOUT_S = 180.0
 
 
-class HandoffRun(BaseRun):
+class HandoffRun(TaskRun):
     """A problem is an ordinary reply, so that `!retry` still means the last failed request."""
 
     def __init__(self, desk: Desk, request: PrepareRequest, on_over: Callable[[], None]) -> None:
         super().__init__(on_over)
         self._desk = desk
         self._request = request
-        self._task: asyncio.Task[None] | None = None
         self._reply = ""
         desk.switching.add(request.session)
-
-    def go(self) -> None:
-        self.phase = RunPhase.RUNNING
-        self._task = report_errors(asyncio.create_task(self._run()))
-        self._task.add_done_callback(lambda _: self._conclude())
-
-    def end(self, cause: Cause, note: str) -> None:
-        if self.ending:
-            return
-        self._cause = cause
-        self._note = note
-        if self._task is None:
-            self._conclude()
-        else:
-            self._task.cancel()
 
     async def _run(self) -> None:
         try:
