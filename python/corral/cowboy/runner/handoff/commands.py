@@ -21,9 +21,9 @@ from corral.cowboy.runner.handoff.records import Bookmark, Offer
 from corral.cowboy.runner.protocol import PrepareRequest
 from corral.cowboy.runner.sandbox.confinement import Grant
 
-COPIED = register("handoff.copied", "the agent has the terminal's files, and no fork yet")
-FORKED = register("handoff.forked", "a fork exists; its id is not stored")
-TAKEN_BACK = register("handoff.taken_back", "the chat has its fork; the terminal's lock remains")
+COPIED = register("handoff.session.copied", "the agent has the terminal's files, and no fork yet")
+FORKED = register("handoff.session.forked", "a fork exists; its id is not stored")
+TAKEN_BACK = register("handoff.session.taken", "the chat has its fork; the terminal's lock remains")
 
 NO_OFFER: Final = (
     "No session is offered to you here. The owner offers one with `corral handoff` in a terminal, "

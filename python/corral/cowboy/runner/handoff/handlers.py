@@ -19,8 +19,8 @@ from corral.cowboy.runner.handoff.records import CHAT_RECORD, ChatRecord, Offer,
 from corral.cowboy.runner.plan import TOKEN_VARIABLE, agent_environment
 from corral.cowboy.vendors.session_files import SESSION_ID
 
-OFFERED = register("handoff.offered", "an offer is stored; the chat was not told")
-LENT = register("handoff.lent", "a session is marked for a terminal, which has not started")
+OFFERED = register("handoff.offer.stored", "an offer is stored; the chat was not told")
+LENT = register("handoff.session.lent", "a session is marked for a terminal, which has not started")
 
 CHATS_MAX: Final = 200
 MOVED: Final = "the conversation was opened in a terminal"

@@ -1,6 +1,5 @@
 """A session moves between a terminal and a chat: for its owner only, and with one writer."""
 
-import asyncio
 import contextlib
 import os
 import tomllib
@@ -16,6 +15,7 @@ from corral.cowboy.runner.handoff.commands import NO_OFFER
 from corral.cowboy.runner.protocol import CHANNEL_BUSY, IN_TERMINAL
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.local.resume import hold_lock
+from corral.local.servers.wait import until_async
 from tests.contract.agents import create_repository
 from tests.harness.agents.lab import write, write_script
 from tests.unit.cowboy.runner.turns.conftest import STUB
@@ -51,10 +51,12 @@ async def lock_chat(runner):
 
 async def open_terminal(runner, request):
     """Return the file that the terminal's program writes."""
-    async with asyncio.timeout(WAIT_S):
-        while "waits_for" in (launch := await runner.desk["lend"](request)):  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
-    return runner.folder / f".claude/projects/chat/{launch['command'][-1]}.jsonl"
+
+    async def ask():
+        return (await runner.desk["lend"](request)).get("command")
+
+    command = await until_async(ask, WAIT_S, "the session")
+    return runner.folder / f".claude/projects/chat/{command[-1]}.jsonl"
 
 
 async def test_only_its_person_accepts_an_offer_and_gets_a_fork_in_the_chats_mode(runner):
