@@ -160,6 +160,7 @@ class AlertWatch:
         is_delivering = not route.problem and backlog["oldest_s"] < BACKLOG_MAX_S
         url = self.settings.heartbeat_url
         if url and is_delivering and not await is_sync_stalled(self.ledger, self.settings):
+            await self.ledger.execute(SQL["prove_writable"], self.room.operator)
             await _request_heartbeat(url)
         return None
 

@@ -181,7 +181,10 @@ class DeviceOwner:
 
     async def _receive_keys(self) -> None:
         response = await self._sync(wait=True)
-        if await self._commit_sync(response):
+        has_moved = response["next_batch"] != self._state.sync_position
+        if not has_moved and not section(response, "to_device").get("events"):
+            self._state = await self._store.reload_own_device(self._state)
+        elif await self._commit_sync(response):
             await self._client.announce_revision(self._state.revision)
         await self._refill_keys(response)
 

@@ -74,6 +74,12 @@ class KeyStore:
         row = await self.database.fetchrow(SQL["device"], user_id)
         return self._parse_device(row) if row else None
 
+    async def reload_own_device(self, known: DeviceState) -> DeviceState:
+        """Return the current state without a write. Raises `FencedError` as `lock_device` does."""
+        row = await self.database.fetchrow(SQL["device"], known.identity.user_id)
+        _check_fence(row, known, owner=True)
+        return self._parse_device(row)
+
     async def take_ownership(self, user_id: str) -> DeviceState:
         """Fence the previous owner of the ghost's device. Creates the device if there is none."""
         keys = [Account().pickle(self._key) for _ in range(3)]
@@ -94,13 +100,7 @@ class KeyStore:
         user_id = known.identity.user_id
         async with self.ledger.connection() as connection, connection.transaction():
             row = await connection.fetchrow(SQL["lock_device"], user_id)
-            if (
-                row is None
-                or row["device_id"] != known.identity.device_id
-                or row["revision"] < known.revision
-                or (owner and row["generation"] != known.generation)
-            ):
-                raise FencedError(f"the device of {user_id} was changed by another process")
+            _check_fence(row, known, owner=owner)
             state = self._parse_device(row)
             yield KeyStore(self.ledger, self._secret, connection), state
             await connection.execute(
@@ -218,6 +218,16 @@ class KeyStore:
         """Record that an event used a message index of a verified key. False for a replay."""
         first = await self.database.fetchval(SQL["use_index"], *_primary_key(key), index, event_id)
         return bool(first == event_id)
+
+
+def _check_fence(row: Any, known: DeviceState, *, owner: bool) -> None:
+    if (
+        row is None
+        or row["device_id"] != known.identity.device_id
+        or row["revision"] < known.revision
+        or (owner and row["generation"] != known.generation)
+    ):
+        raise FencedError(f"the device of {known.identity.user_id} was changed by another process")
 
 
 def _primary_key(key: RoomKey) -> tuple[str, str, str]:

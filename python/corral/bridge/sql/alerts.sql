@@ -31,10 +31,20 @@ UPDATE bridge_room_notices SET ghost = $1, room_id = $2, sender = $3
  WHERE done_at IS NULL AND kind = 'alert' AND room_id = '';
 
 -- name: store_room
-INSERT INTO bridge_operator_rooms AS r VALUES ($1, $2, $3, $4, statement_timestamp())
+-- Writes only a change. A condition on the update would still lock the row, which is a write.
+INSERT INTO bridge_operator_rooms AS r
+SELECT $1::text, $2::text, $3::text, $4::text, statement_timestamp()
+ WHERE NOT EXISTS (
+    SELECT FROM bridge_operator_rooms
+     WHERE (operator, ghost, room_id, problem)
+           IS NOT DISTINCT FROM ($1, coalesce($2, ghost), coalesce($3, room_id), $4))
 ON CONFLICT (operator) DO UPDATE
    SET ghost = coalesce($2, r.ghost), room_id = coalesce($3, r.room_id), problem = $4,
        checked_at = excluded.checked_at;
+
+-- name: prove_writable
+-- A heartbeat waits for this commit, because an alert would need one too.
+UPDATE bridge_operator_rooms SET checked_at = statement_timestamp() WHERE operator = $1;
 
 -- name: record_check
 -- Returns the previous check, and the time of this one.

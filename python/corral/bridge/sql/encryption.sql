@@ -16,8 +16,10 @@ ON CONFLICT (user_id) DO UPDATE SET generation = d.generation + 1
 RETURNING *;
 
 -- name: save_device
+-- PostgreSQL would store the account's 9 kB again if it were assigned an equal parameter.
 UPDATE bridge_devices
-   SET device_id = $2, account = $3, revision = $4, resets = $5, published = $6, sync_position = $7
+   SET device_id = $2, account = CASE WHEN account = $3 THEN account ELSE $3 END,
+       revision = $4, resets = $5, published = $6, sync_position = $7
  WHERE user_id = $1;
 
 -- name: save_cross_signing_keys

@@ -58,8 +58,16 @@ TRIAL_SETTINGS: Final = {
     "lease_s": 5,
     "catch_up_interval_s": 1,
 }
-# The bridge opens up to 30 connections, and Synapse 5. Each slot takes shared memory.
-POSTGRES_SETTINGS: Final = {"max_connections": "80", "shared_buffers": "8MB"}
+POSTGRES_SETTINGS: Final = {
+    # The bridge opens up to 30 connections, and Synapse 5. Each slot takes shared memory.
+    "max_connections": "80",
+    "shared_buffers": "8MB",
+    # Statistics change with every query. This keeps them out of the mapped files in pg_dynshmem.
+    "min_dynamic_shared_memory": "4MB",
+    # This server has no standby, for which it would write a WAL page every 15 s.
+    "wal_level": "minimal",
+    "max_wal_senders": "0",
+}
 KEPT: Final = ("PATH", "HOME", "TMPDIR", "LANG", "LC_ALL")
 
 

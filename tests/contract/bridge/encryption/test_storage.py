@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 from dataclasses import replace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from vodozemac import Account, GroupSession, InboundGroupSession
 
 from corral.bridge.encryption import inbound, protocol
+from corral.bridge.encryption.device import DeviceOwner
 from corral.bridge.encryption.event_queue import EventQueue, QueueFullError, QueueOptions
 from corral.bridge.encryption.inbound import Failure
 from corral.bridge.encryption.metrics import EncryptionMetrics
@@ -135,6 +136,33 @@ async def test_a_new_owner_fences_the_previous_one(ledger):
         async with store.lock_device(first, owner=True) as (_, state):
             state.sync_position = "old"
     assert (await store.load_device("@echo:x")).sync_position == "new"
+
+
+@pytest.mark.suite("quick")
+async def test_an_empty_sync_writes_only_a_new_position_and_still_notices_the_fence(ledger):
+    store, client = KeyStore(ledger, "secret"), AsyncMock()
+    owner = DeviceOwner(client, store, register=Mock(), keys_arrived=Mock(), session_broken=Mock())
+    owner._state = await store.take_ownership("@echo:x")
+    await owner._generate_keys(50, fallback=True)
+    toast = await ledger.fetchval(
+        "SELECT reltoastrelid::regclass::text FROM pg_class WHERE relname = 'bridge_devices'"
+    )
+
+    async def sync(position):
+        counts = {protocol.ONE_TIME_KEY: 50}
+        client.sync.return_value = {"next_batch": position, "device_one_time_keys_count": counts}
+        await owner._receive_keys()
+        return await ledger.fetchrow(
+            f"SELECT d.xmin, d.xmax, sync_position, chunk_id FROM bridge_devices AS d, {toast}"
+        )
+
+    first = await sync("s1")
+    assert await sync("s1") == first
+    moved = await sync("s2")
+    assert (moved["sync_position"], moved["chunk_id"]) == ("s2", first["chunk_id"])
+    await store.take_ownership("@echo:x")
+    with pytest.raises(FencedError):
+        await sync("s2")
 
 
 @pytest.mark.suite("quick")

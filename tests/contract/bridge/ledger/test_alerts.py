@@ -79,6 +79,20 @@ async def test_there_is_no_heartbeat_while_the_operator_has_not_joined(chat):
     assert chat.server.count_requests("/heartbeat") == 0
 
 
+async def test_an_unchanged_room_is_not_written_and_a_heartbeat_needs_a_write(chat):
+    store = operator_room.SQL["store_room"]
+    version = "SELECT xmin, xmax, room_id, problem FROM bridge_operator_rooms"
+    for route in (("scout", DIRECT, None), (None, None, "not_joined"), ("scout", DIRECT, None)):
+        await chat.ledger.execute(store, DIRECT, *route)
+        row = await chat.ledger.fetchrow(version)
+        assert (row["room_id"], row["problem"]) == (DIRECT, route[2])
+        await chat.ledger.execute(store, DIRECT, *route)
+        assert await chat.ledger.fetchrow(version) == row
+    await start(chat, DIRECT)
+    await chat.wait_for(lambda: chat.server.count_requests("/heartbeat"), "a heartbeat")
+    assert await chat.ledger.fetchrow(version) != row
+
+
 async def test_a_failing_agent_and_a_lost_webhook_delivery_are_faults(chat, tmp_path, monkeypatch):
     monkeypatch.setattr(webhook_server, "REPORT_EVERY_S", 0.02)
     hook = {"agent": "scout", "room": BOB, "prompt": "x", "auth": "bearer"}
