@@ -40,6 +40,9 @@ SELECT count(*) FILTER (WHERE terminal_at IS NULL) AS open,
        count(*) AS jobs
   FROM bridge_delegations;
 
+-- name: has_open
+SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL);
+
 -- name: ended
 SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NOT NULL;
 

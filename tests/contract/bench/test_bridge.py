@@ -1,6 +1,6 @@
 """Smoke test of the parts of `./corral bench bridge` that need no homeserver."""
 
-from tests.bench.bridge import growth, intake, jobs, schedules, webhooks
+from tests.bench.bridge import growth, intake, jobs, memory, schedules, webhooks
 from tests.bench.bridge.stand import BridgeStand
 
 FEW = 20
@@ -25,6 +25,12 @@ async def test_a_drain_and_a_kill() -> None:
     killed = await jobs.after_a_kill(1, jobs=2 * FEW)
     assert killed["max"] > 0
     assert killed["all_taken_max"] > 0
+
+
+async def test_memory_is_sampled_while_every_mention_is_answered():
+    found = await memory.measure(FEW, print)
+    assert list(found["resident_mib"]) == list(range(FEW + 1))
+    assert found["peak_mib"] > found["resident_mib"][0] > 0
 
 
 async def test_growth_compares_ledgers_of_the_bridge() -> None:
