@@ -77,7 +77,7 @@ from corral.core.ids import new_uuid
 from corral.core.metrics import Metrics
 from corral.core.notify import Notifier
 from corral.core.sqlfiles import load_sql
-from corral.core.system.allocator import trim_heap_periodically
+from corral.core.system.allocator import keep_releasing_memory
 from corral.core.system.garbage import limit_collections
 
 if TYPE_CHECKING:
@@ -547,7 +547,7 @@ class Bridge:
         loops: list[Loop],
     ) -> None:
         loops = [self._run_replica, coordinator.run, self._feed_watchdog, *loops]
-        loops.append(trim_heap_periodically)
+        loops.append(keep_releasing_memory)
         async with self._listen(intake), asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop()) for loop in loops]
             # With its defaults, the collector would run three times per 100-event transaction.
