@@ -1,0 +1,138 @@
+"""The newest release's bridge works with the current gateway and agents, and the reverse."""
+
+import asyncio
+import re
+import shutil
+import sqlite3
+import sys
+from collections import Counter
+from contextlib import ExitStack, closing
+
+import pytest
+
+from corral.local.servers import wait
+from corral.local.servers.ports import free_port
+from corral.local.stack.topology import private_base
+from corral.local.testing import acp_scripted
+from tests.contract.compat.releases import NEWEST
+from tests.contract.compat.test_stores import release
+from tests.contract.local.kit import WAIT_S, Shell
+from tests.contract.local.test_several_machines import Chat, count_prompts
+from tests.harness.bridge.homeserver import ready_to_start
+
+__all__ = ["release"]  # a fixture
+
+LOCAL = f"""
+[agents.scout]
+kind = "acp"
+command = ["{sys.executable}", "{acp_scripted.__file__}", "agent"]
+turns_concurrent_max = 1
+"""
+REMOTE = """
+[agents.remote]
+url = "{url}"
+token_file = "{token}"
+idempotent = true
+"""
+LIMITED = "fail You hit your weekly limit, resets 3pm (Asia/Tokyo)"
+CRASHES_ONCE = "sh test -e tried && expr 4800 + 15 || { touch tried; kill -9 $PPID; }"
+
+
+def start(stack, config, *options, **variables):
+    shell = Shell(private_base())
+    stack.callback(shutil.rmtree, shell.folder)
+    shell.folder.chmod(0o711)  # for PostgreSQL's user
+    shell.env |= variables
+    (shell.folder / "corral.toml").write_text(config)
+    stack.enter_context(shell.up("--config", "corral.toml", *options))
+    return shell
+
+
+def count_tasks(agents):
+    (file,) = agents.glob("gateway.db")
+    with closing(sqlite3.connect(file)) as database:
+        return database.execute("SELECT count(*) FROM tasks").fetchone()[0]
+
+
+async def start_turn(chat, state, name):
+    await chat.say(f"wait {name}")
+    await wait.until_true(lambda: count_prompts(state)[f"wait {name}"], WAIT_S, "the turn")
+
+
+async def queue_requests(chat, other, agents, *, is_old_bridge):
+    """One request waits in the bridge, and one in the gateway."""
+    state = agents.folder / "agent"
+    await start_turn(chat, state, "first")
+    await other.say("queued")
+    await chat.say("!now correction")
+    await wait.until_true(lambda: count_tasks(agents) == 3, WAIT_S, "the queued task")
+    if not is_old_bridge:
+        await chat.sees("It is queued as a new request")
+    (state / "first").touch()
+    await chat.sees("waiting done")
+    await other.sees("echo: queued")
+
+
+async def retry_failures(chat):
+    await chat.say(CRASHES_ONCE)
+    await chat.sees("result unknown")
+    await chat.say("!retry")
+    await chat.sees("4815")
+    await chat.say(LIMITED)
+    await chat.sees("To continue then, send `!retry at ")
+
+
+async def talk(bridge, agents, *, is_old_bridge):
+    state = agents.folder / "agent"
+    correction = "!now correction" if is_old_bridge else "correction"
+    async with bridge.room() as (person, _):
+        chat, other = [await Chat.open(person, "remote") for _ in range(2)]
+        await chat.say("hello")
+        await chat.sees("echo: hello")
+        await queue_requests(chat, other, agents, is_old_bridge=is_old_bridge)
+        await chat.sees(f"echo: {correction}")
+
+        await chat.say("run tests")
+        await chat.sees("**yes**")
+        await chat.say("yes")
+        await chat.sees("ran tests")
+
+        await start_turn(chat, state, "never")
+        await chat.say("!cancel")
+        await chat.sees("Canceled")
+        await wait.until_true((state / "cancelled").exists, WAIT_S, "the cancellation")
+
+        await other.say("later built report")
+        await other.sees("I will report.")
+        (state / "built").touch()
+        await other.sees("echo: report")
+
+        await retry_failures(chat)
+        assert [await chat.count("echo: "), await other.count("echo: ")] == [2, 2]
+    once = ["hello", "wait first", "queued", correction, "run tests", "wait never", LIMITED]
+    assert count_prompts(state) == Counter([*once, "later built report", *2 * [CRASHES_ONCE]])
+    assert (state / "ran").read_text() == "tests\n"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", [NEWEST], indirect=True)
+def test_each_bridge_works_with_the_other_releases_gateway(release):
+    ready_to_start()
+    with ExitStack() as stack:
+        address = f"127.0.0.1:{free_port()}"
+        new_agents = start(stack, LOCAL, "--agents-only", "--listen", address, "--no-tls")
+        url = re.search('url = "(.*)"', new_agents.printed)[1]
+        (token,) = new_agents.glob("gateway/token")
+        old = start(stack, LOCAL + REMOTE.format(url=url, token=token), PYTHONPATH=release)
+        (token,) = old.glob("gateway/token")
+        url = f"unix:{token.with_name('socket')}:/a2a/scout/"
+        new_bridge = start(stack, REMOTE.format(url=url, token=token))
+
+        async def talk_both_ways():
+            async with asyncio.TaskGroup() as group:
+                group.create_task(talk(old, new_agents, is_old_bridge=True))
+                group.create_task(talk(new_bridge, old, is_old_bridge=False))
+
+        asyncio.run(talk_both_ways())
+        for shell in (old, new_bridge):
+            assert shell.run("doctor").stdout.endswith(" 0 failed\n")
