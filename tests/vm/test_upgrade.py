@@ -15,14 +15,18 @@ import pytest
 
 from corral import __version__
 from corral.local.servers import wait
-from tests.contract.compat.releases import extract_release
+from tests.contract.compat.releases import extract_release, list_since
 from tests.nix.render.places import OURS
-from tests.vm import container, unpushed_work
+from tests.vm import container, timed_retry, unpushed_work
 from tests.vm.image import HERE, PREFIX, ROOT, image
 from tests.vm.payload import SYSTEM_PROFILE, WRAPPER, File
 from tests.vm.scenario import NONE_YET, Scenario, prepared, render, say
 
-HOSTS = {"0.3": HERE / "upgraded.nix", "0.4": HERE / "upgraded-projects.nix"}
+HOSTS = {
+    "0.3": HERE / "upgraded.nix",
+    "0.4": HERE / "upgraded-projects.nix",
+    "0.5": HERE / "upgraded-projects.nix",
+}
 OLD = "nix/store/00000000000000000000000000000000-corral-release"
 CERTIFICATE = "/var/lib/tls/certificate.pem"
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
@@ -86,18 +90,44 @@ class Guest:
     def ask_smith(self, text):
         """Return all of the agent's posts, once it has also echoed a probe."""
         self.use_phone(f"--no-wait smith {text}")
+        return self.read_smith()
+
+    def read_smith(self):
         return "\n".join(self.use_phone(f"smith {uuid.uuid4().int}"))
+
+    def leave_requests(self):
+        """One request waits in Redis, and everything else in the bridge's ledger."""
+        self.run("systemctl stop cowboy-scout")
+        for text in ("waiting", "queued", "!schedule every 5s tick"):
+            self.use_phone(f"--no-wait scout {text}")
+        self.deliver("old-build")
+        self.wait_for_open_jobs(4)
+
+    def leave_retry(self):
+        """Send no probe after the failure, because `!retry` means the latest request."""
+        self.use_phone(f"--no-wait smith {timed_retry.REQUEST}")
+        failed = "SELECT 1 FROM bridge_delegations WHERE retryable AND terminal_at IS NOT NULL"
+        wait.until(lambda: self.query(failed), WAIT_S, "the failure")
+        self.use_phone(f"--no-wait smith {timed_retry.COMMAND}")
+        timed = "SELECT 1 FROM bridge_schedules WHERE retry_job IS NOT NULL"
+        wait.until(lambda: self.query(timed), WAIT_S, "the timed retry")
+
+    def finish_retry(self):
+        assert self.query(timed_retry.MAKE_DUE) == "UPDATE 1\n"
+        wait.until(lambda: timed_retry.REPLY in self.read_smith(), WAIT_S, "the retry")
 
     def deliver(self, text):
         headers = f"-H 'Authorization: Bearer the-token-of-the-builds' -H 'Idempotency-Key: {text}'"
         url = "https://localhost/hooks/ci"
         return self.run(f"curl -fsS --cacert {CERTIFICATE} {headers} -d {text} {url}")
 
+    def query(self, sql):
+        psql = "runuser -u postgres -- /usr/local/lib/postgresql/bin/psql"
+        return self.run(f"cd /; {psql} -Atc '{sql}' a2a-bridge")
+
     def wait_for_open_jobs(self, count):
         query = "SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL"
-        psql = f"runuser -u postgres -- /usr/local/lib/postgresql/bin/psql -Atc '{query}'"
-        command = f"cd /; {psql} a2a-bridge"
-        wait.until(lambda: int(self.run(command)) == count, WAIT_S, f"{count} open jobs")
+        wait.until(lambda: int(self.query(query)) == count, WAIT_S, f"{count} open jobs")
 
     def switch(self, system):
         self.run(f"/{SYSTEM_PROFILE}/{system}/bin/switch-to-configuration test")
@@ -120,31 +150,32 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
     contained = "CORRAL_VM_ACCEL" not in os.environ  # emulation is ten times slower
     if contained and (why := container.missing()):
         pytest.skip(why)
+    has_projects = release in list_since("0.4")
+    has_retries = release in list_since("0.5")
     host = render_release(release, tmp_path)
     host.specialisations["current"] = render(HOSTS[release])
     scenario = Scenario("upgrade", NONE_YET, {"machine": host}, contained=contained)
     with prepared(scenario, session_seed) as run:
         guest = Guest(run.names()["machine"])
         guest.machine.wait_for_unit("corral-users.service")
+        if has_projects:
+            guest.run(f"cd /srv; {unpushed_work.CREATE_PROJECT}")
         guest.check_release(f"{release}.0", OLD)
         guest.start_phone()
         guest.use_phone("scout before")
-        if release != "0.3":
-            guest.run(f"cd /srv; {unpushed_work.CREATE_PROJECT}")
+        if has_projects:
             assert "left" in guest.ask_smith(unpushed_work.LEAVE)
+        if has_retries:
+            guest.leave_retry()
         guest.run("corral backup /var/before-upgrade")
-
-        # One request waits in Redis, and everything else in the bridge's ledger.
-        guest.run("systemctl stop cowboy-scout")
-        for text in ("waiting", "queued", "!schedule every 5s tick"):
-            guest.use_phone(f"--no-wait scout {text}")
-        guest.deliver("old-build")
-        guest.wait_for_open_jobs(4)
+        guest.leave_requests()
 
         guest.switch("specialisation/current")
         guest.check_release(__version__, PREFIX)
         assert "duplicate" in guest.deliver("old-build")
         guest.deliver("new-build")
+        if has_retries:
+            guest.finish_retry()
         # The second tick became due after the upgrade.
         wait.until(lambda: guest.count_posts("TICK")[0] >= 2, WAIT_S, "two scheduled runs")
         guest.use_phone("--no-wait scout !unschedule all")
@@ -153,7 +184,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
         words = ("BEFORE", "WAITING", "QUEUED", "OLD-BUILD", "NEW-BUILD")
         assert guest.count_posts(*words) == [1] * len(words)
         assert "yearly" in guest.run("a2a-bridge schedules list")
-        if release != "0.3":
+        if has_projects:
             assert unpushed_work.LISTED in guest.run("corral clones")
             guest.use_phone("--no-wait smith !new")
             assert unpushed_work.SHOWN in guest.ask_smith(unpushed_work.SHOW)
@@ -164,3 +195,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
         guest.switch(".")
         guest.check_release(f"{release}.0", OLD)
         assert guest.count_posts(*words) == [1] * len(words)
+        if has_retries:
+            posts = guest.ask_smith(unpushed_work.SHOW)
+            assert posts.count(unpushed_work.SHOWN) == 2
+            assert posts.count(timed_retry.REPLY) == 1
