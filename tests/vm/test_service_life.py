@@ -1,7 +1,7 @@
 """An ordinary user follows the README and the manual in one clone, and never cleans up.
 
-The user starts on release 0.4, upgrades, changes the service, and rolls back. The agents have
-accounts on a Synapse that is a system unit of the guest.
+The user starts on release 0.4, adds a sandbox on 0.5, upgrades, changes the service, and rolls
+back. The agents have accounts on a Synapse that is a system unit of the guest.
 """
 
 import json
@@ -17,7 +17,7 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
 from tests.contract.compat.releases import extract_release
 from tests.contract.local.test_install import PIP, build
-from tests.vm import servers, unpushed_work
+from tests.vm import servers, timed_retry, unpushed_work
 from tests.vm.image import ROOT
 from tests.vm.test_install import KEY, UID, Guest, describe_host, install_wheel, start_guest
 
@@ -47,6 +47,7 @@ projects.shop.path = "~/shop"
 account = "@coder:corral.test"
 account_password_file = "~/password"
 """
+PROBE = "sh test -r /var/lib/ada/password && echo readable || echo hidden"
 HOMESERVER_CONFIG = """\
 from pathlib import Path
 from corral.local.servers.synapse import Options, Synapse
@@ -124,9 +125,9 @@ class Phone:
         self.ask("bot", f'test "$KEY" = {shlex.quote(KEY)} && echo {word}', f"^{word}")
 
 
-def build_release(folder):
+def build_release(name, folder):
     folder.mkdir()
-    extract_release("0.4", folder)
+    extract_release(name, folder)
     options = ["--no-deps", "--no-build-isolation", "--wheel-dir", folder]
     subprocess.run([*PIP, "wheel", *options, folder], check=True)
     return next(folder.glob("corral-*.whl"))
@@ -167,24 +168,48 @@ def leave_work(guest, phone, directory):
     phone.ask("coder", "!schedule every 10s sh expr 4700 + 11", "4711")
 
 
-def find_work(guest, phone):
+def query_ledger(guest, directory, sql):
+    psql = "/usr/lib/postgresql/*/bin/psql"
+    return guest.run(f'{psql} "$(cat {directory}/database)" -Atc {shlex.quote(sql)}')
+
+
+def leave_requests(guest, phone, directory):
+    """Leave a timed retry, a running request, and one that is queued behind it."""
+    phone.ask("coder", timed_retry.REQUEST, "!retry")
+    phone.ask("coder", timed_retry.COMMAND, "will run again")
+    phone.send("coder", "sh echo running >>~/runs; sleep 600")
+    wait.until(lambda: guest.run(f"find {directory}/homes -name runs"), WAIT_S, "the turn")
+    phone.send("coder", "sh echo queued >>~/runs; expr 4900000 + 16")
+    queued = "SELECT 1 FROM bridge_delegations WHERE state = 'pending' AND prompt LIKE '%+ 16%'"
+    wait.until(lambda: query_ledger(guest, directory, queued), WAIT_S, "the queued request")
+
+
+def find_work(guest, phone, directory):
     phone.expect("4711", phone.read())
+    phone.expect("^4900016")
+    assert query_ledger(guest, directory, timed_retry.MAKE_DUE) == "UPDATE 1\n"
+    phone.expect(timed_retry.REPLY)
     phone.send("coder", "!unschedule all")
     phone.ask("coder", unpushed_work.SHOW, unpushed_work.SHOWN)
     assert unpushed_work.LISTED in guest.run("corral clones")
+    phone.ask("coder", PROBE, "hidden")
+    phone.expect("[Ii]nterrupted")
+    phone.ask("coder", "sh sort ~/runs | xargs", "^queued running$")
 
 
-def turn_on_sandbox(guest, phone, directory):
-    probe = f"sh test -r {guest.home}/password && echo readable || echo hidden"
-    phone.ask("coder", probe, "readable")
+def turn_on_sandbox(guest, phone, wheel, directory):
+    """Upgrade to the first release that has one."""
+    phone.ask("coder", PROBE, "readable")
+    guest.run(f"corral backup --dir {directory} ~/backup-0.4; systemctl --user stop corral")
+    install_wheel(guest, wheel)
     guest.run(f"sed -i '/^.agents.coder.$/a sandbox = true' {directory}/corral.toml")
-    guest.run("corral service restart")
-    phone.ask("coder", probe, "hidden")
+    guest.run("corral service install")
+    phone.ask("coder", PROBE, "hidden")
     phone.ask("coder", unpushed_work.SHOW, unpushed_work.SHOWN)
 
 
 def upgrade(guest, phone, wheel, directory):
-    guest.run(f"corral backup --dir {directory} ~/before-upgrade; systemctl --user stop corral")
+    guest.run("systemctl --user stop corral")
     phone.send("bot", "echo meanwhile")
     install_wheel(guest, wheel)
     (line,) = guest.run("corral doctor 2>/dev/null", status=1).splitlines()
@@ -277,8 +302,17 @@ def restore_as_another_user(guest, bob):
     assert "Errno" not in refusal
 
 
+def roll_back_without_restore(guest, phone, wheel, directory):
+    install_wheel(guest, wheel)
+    guest.run(f"KEY={shlex.quote(KEY)} corral service install --dir {directory}")
+    phone.ask("mirror", "live", "^evil")
+    phone.ask("coder", PROBE, "hidden")
+    phone.ask("coder", unpushed_work.SHOW, unpushed_work.SHOWN)
+    guest.run("systemctl --user stop corral")
+
+
 def roll_back(guest, phone, wheel, directory):
-    guest.run(f"corral restore --dir {directory} --replace ~/before-upgrade")
+    guest.run(f"corral restore --dir {directory} --replace ~/backup-0.4")
     install_wheel(guest, wheel)
     guest.run(f"corral service install --dir {directory}")
     phone.check_key()
@@ -294,9 +328,10 @@ def uninstall_from_chat(guest, phone):
 
 @pytest.mark.timeout(3600)
 def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path, session_seed):
-    old = build_release(tmp_path / "release")
+    old = build_release("0.4", tmp_path / "old")
+    previous = build_release("0.5", tmp_path / "previous")
     new = build(".", tmp_path)
-    with start_guest(describe_host([old, new]), session_seed) as guest:
+    with start_guest(describe_host([old, previous, new]), session_seed) as guest:
         bob = Guest(guest.machine, "bob")
         install_wheel(bob, new)
         start_homeserver(bob)
@@ -310,9 +345,10 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
         run_trial(guest)
         directory = install_service(guest, phone)
         leave_work(guest, phone, directory)
+        turn_on_sandbox(guest, phone, previous, directory)
+        leave_requests(guest, phone, directory)
         upgrade(guest, phone, new, directory)
-        find_work(guest, phone)
-        turn_on_sandbox(guest, phone, directory)
+        find_work(guest, phone, directory)
 
         run_trial(guest)
         assert install_service(guest, phone) == directory
@@ -324,6 +360,8 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
             restart_from_chat(guest, phone, directory, action)
         restore_as_another_user(guest, bob)
         uninstall_from_chat(guest, phone)
+        roll_back_without_restore(guest, phone, previous, directory)
+        install_wheel(guest, new)
         roll_back(guest, phone, old, directory)
         install_wheel(guest, new)
         assert "older release" in restart_in_mid_turn(guest, phone, "install")
