@@ -107,6 +107,9 @@ async def talk(bridge, agents, *, is_old_bridge):
         (state / "built").touch()
         await other.sees("echo: report")
 
+        await other.say("!diff")
+        await other.sees("There is no diff" if is_old_bridge else "gateway, 0.6 or newer")
+
         await retry_failures(chat)
         assert [await chat.count("echo: "), await other.count("echo: ")] == [2, 2]
     once = ["hello", "wait first", "queued", correction, "run tests", "wait never", LIMITED]
@@ -135,4 +138,6 @@ def test_each_bridge_works_with_the_other_releases_gateway(release):
 
         asyncio.run(talk_both_ways())
         for shell in (old, new_bridge):
-            assert shell.run("doctor").stdout.endswith(" 0 failed\n")
+            findings = shell.run("doctor").stdout
+            assert findings.endswith(" 0 failed\n")
+            assert "set agents.remote.task_timeout_s" in findings
