@@ -88,7 +88,8 @@ class Phone:
 async def chain():
     ready_to_start()
     async with DeskChain() as made:
-        write_exports(made.base / "env", made.environment)
+        names = [name for name in made.environment if name.startswith(("COWBOY_", "BRIDGE_"))]
+        write_exports(made.base / "env", {name: made.environment[name] for name in names})
         made.shell = Shell(made.work)
         made.shell.env["HOME"] = str(made.base)
         prompt = {"type": "user", "cwd": str(made.work), "message": {"content": "heron"}}
