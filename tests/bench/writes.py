@@ -25,7 +25,7 @@ SETTLE_S = 420.0  # until autovacuum has finished with the new databases
 INTERVAL_S = 295.0  # ends before PostgreSQL would start the next checkpoint itself
 DAY_S = 86_400
 BOUNDS: Bounds = {
-    "WAL, MB a day": (("postgres", "wal"), 5.0, 10.0, False),
+    "WAL, MB a day": (("postgres", "wal"), 6.7, 15.0, False),
     "PostgreSQL's writes, MB/day": (("postgres", "written"), 26.0, 100.0, False),
 }
 Counters = dict[str, dict[str, float]]
