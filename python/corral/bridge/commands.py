@@ -66,6 +66,10 @@ _TEXTS: Final[Mapping[str, str]] = {
         "Reply to the question with yes, and this message follows when the work is done. To ask "
         'or change something first, reply to the question with "no, " and your words.'
     ),
+    NoticeKind.BEHIND_QUESTION: (
+        "This command waits for your earlier request, which has an open question. "
+        "Reply to the question itself, or send `!stop`."
+    ),
     NoticeKind.AUTH_FAILED: (
         "{name} rejects the bridge's credentials, so your request has to wait. Please tell the "
         "operator. `!cancel` drops the request."

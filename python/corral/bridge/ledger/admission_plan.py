@@ -220,6 +220,13 @@ class _Planner:
         is_correction = mention.steers and not keywords.is_instant_command(mention.text)
         if reason is None and (mention.may_answer or is_correction):
             self._plan_aside(job_id, mention)
+        elif reason is None and mention.is_command and not mention.steers:
+            self._plan_command_hint(mention)
+
+    def _plan_command_hint(self, command: Mention) -> None:
+        """Say why a command waits, if its sender owes an answer in that conversation."""
+        if any(_owes_answer(command, job) for job in self._asking_jobs(command.room_id)):
+            self._plan.notices.append(RoomNotice.in_reply(NoticeKind.BEHIND_QUESTION, command))
 
     def _plan_aside(self, job_id: str, message: Mention) -> None:
         """Tie a new job to the approval that its sender owes in its conversation, if any."""
@@ -412,9 +419,13 @@ def _make_gap_notice(request: Mention) -> RoomNotice:
 
 
 def _is_aside(message: Mention, job: OpenJob) -> bool:
-    if not job.asks_approval or job.answered:
-        return False
     if job.input_generation == 1 and job.asked_after(message):
+        return False
+    return job.asks_approval and _owes_answer(message, job)
+
+
+def _owes_answer(message: Mention, job: OpenJob) -> bool:
+    if job.answered:
         return False
     place = message.sender, message.ghost, message.context_key or message.room_id
     return place == (job.sender, job.ghost, job.context_key or job.room_id)

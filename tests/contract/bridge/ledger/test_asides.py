@@ -142,3 +142,16 @@ async def test_a_yes_needs_a_reply_after_the_agents_answer_in_another_thread(cha
     assert await chat.ask("@scout yes every time") == "answer_unclear"
     await chat.write("yes every time", **reply(question))
     assert await chat.outcome(request) == "answered"
+
+
+async def test_a_command_behind_its_senders_question_says_why_it_waits(chat):
+    await chat.start()
+    request = await chat.write("@scout ask x")
+    await chat.wait_for_question()
+    await chat.write("@scout !handoff accept")
+    await chat.wait_for_row(
+        "SELECT done_at FROM bridge_room_notices WHERE kind = 'behind_question'"
+    )
+    assert chat.find_posts("This command waits")
+    assert await chat.ask("@scout yes") is None
+    assert await chat.outcome(request) == "answered"
