@@ -105,7 +105,9 @@ def test_words_travel_to_the_phone_and_back(agent, sandbox):
     with AgentLab(share=[synapse.find_python().parents[1]]) as lab:
         base = lab.home / "up"
         for name, content in home_files(str(lab.work)).items():
-            write(base / "homes/scout" / name, content)
+            is_setup = name == ".claude.json"  # Corral answers all but the question of trust
+            own = {"projects": content["projects"]} if is_setup else content
+            write(base / "homes/scout" / name, own)
         shell = open_shell(lab)
         as_user = shell.program[: shell.program.index("env")]
         command = [*as_user, agent, NEVER_ASK[agent], "WORD-desk"]

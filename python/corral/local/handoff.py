@@ -11,10 +11,12 @@ from typing import Final
 from corral.bridge.cli.jobs import with_ledger
 from corral.bridge.ledger import offers
 from corral.bridge.settings import BridgeSettings
-from corral.core.errors import UnavailableError, UsageError
+from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.settings import load
 from corral.core.text import printable
+from corral.cowboy.vendors.default import Vendor
 from corral.cowboy.vendors.registry import find_vendor
+from corral.local.config.file import find_path
 from corral.local.desk import dialogue, runners
 from corral.local.desk.dialogue import Entry
 from corral.local.desk.runners import Runner
@@ -27,23 +29,40 @@ SHARED_HOME: Final = (
 
 
 def list_sessions(agents: list[Runner], folder: Path) -> list[Entry]:
-    """Return the folder's sessions that an agent can continue, without those of its chats."""
-    responses, problems = runners.ask_each(agents, "check", folder=str(folder))
+    """Return the folder's sessions that an agent can continue, and print why others are missing."""
+    responses, problems = runners.ask_each(agents, "describe")
     entries = []
+    refusals = []
     for runner, response in responses.items():
         vendor = find_vendor(response["vendor"])
-        stored = Path(response["channels"]).glob("*.session")
-        of_chats = {path.read_text(errors="replace") for path in stored}
-        for session in vendor.list_sessions(vendor.locate_sessions(os.environ), folder):
-            if session.id in of_chats:
-                continue
-            entries.append(Entry(runner, vendor, session.id, session.path, ""))
-        hint = f"run this in the folder where you started {vendor.keyword}"
-        problem = f"{vendor.keyword} has no session in {printable(folder)}"
-        problems.append(UsageError(problem, hint=hint))
+        found = _find_sessions(runner, vendor, Path(response["channels"]), folder)
+        if not found:
+            hint = f"run this in the folder where you started {vendor.keyword}"
+            problem = f"{vendor.keyword} has no session in {printable(folder)}"
+            problems.append(UsageError(problem, hint=hint))
+            continue
+        try:
+            runner.ask("check", folder=str(folder), config=str(find_path(runner.deployment)))
+        except CorralError as error:
+            refusals.append((vendor.keyword, error))
+        else:
+            entries += found
+    served = {entry.vendor.keyword for entry in entries}
+    unserved = [error for keyword, error in refusals if keyword not in served]
     if not entries:
-        raise dialogue.explain_absence("handoff", problems)
+        raise dialogue.explain_absence("handoff", [*problems, *unserved])
+    for refusal in unserved:
+        dialogue.print_error("handoff", refusal)
     return entries
+
+
+def _find_sessions(runner: Runner, vendor: Vendor, channels: Path, folder: Path) -> list[Entry]:
+    """Return the folder's sessions, without those of the agent's chats."""
+    of_chats = {path.read_text(errors="replace") for path in channels.glob("*.session")}
+    sessions = vendor.list_sessions(vendor.locate_sessions(os.environ), folder)
+    return [
+        Entry(runner, vendor, one.id, one.path, "") for one in sessions if one.id not in of_chats
+    ]
 
 
 def choose_person(agent: str, named: str | None, bridge: BridgeSettings | None) -> str:
@@ -88,7 +107,7 @@ def offer_session(argv: Sequence[str]) -> int:
         "offer",
         person=person,
         session_id=entry.id,
-        title=entry.vendor.read_title(entry.path)[:TITLE_MAX_CHARS],
+        title=entry.read_title()[:TITLE_MAX_CHARS],
         folder=str(folder),
         root=str(entry.vendor.locate_sessions(os.environ).resolve()),
     )

@@ -29,6 +29,7 @@ class Purpose(Enum):
     MANAGE = auto()  # any other `service` command
     BACK_UP = auto()  # `backup`
     USE = auto()  # any other command
+    HAND_OFF = auto()  # `handoff` and `resume`, which are run in any project's folder
 
 
 def find_deployment(
@@ -45,7 +46,7 @@ def find_deployment(
     and `ConfigError` if it needs a `.corral` folder that the user has not named.
     """
     if chosen:
-        if purpose in (Purpose.USE, Purpose.BACK_UP) and not _exists(chosen):
+        if purpose in (Purpose.USE, Purpose.BACK_UP, Purpose.HAND_OFF) and not _exists(chosen):
             raise _explain_absence(str(chosen))
         trust.record_trust(chosen)
         return chosen.resolve()
@@ -67,7 +68,7 @@ def find_deployment(
         matching = [one for one in ranked if _may_have_kind(one, kind)]
         found = matching[0] if matching else _find_default(kind)
     elif ranked:
-        found = ranked[0]
+        found = min(ranked, key=is_stopped) if purpose is Purpose.HAND_OFF else ranked[0]
     else:
         raise _explain_absence("this directory")
     if set(ranked) - {found}:

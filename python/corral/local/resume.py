@@ -14,7 +14,7 @@ from corral.core.errors import UnavailableError, UsageError
 from corral.core.system import sockets
 from corral.core.text import printable
 from corral.cowboy.vendors.registry import find_vendor
-from corral.local import lookup, terminal
+from corral.local import hints, lookup, terminal
 from corral.local.desk import dialogue, relay, runners
 from corral.local.desk.runners import Runner
 from corral.local.desk.screen_filter import ScreenFilter
@@ -34,6 +34,11 @@ WAITS: Final = {
 @dataclass(frozen=True)
 class Conversation(dialogue.Entry):
     lock: Path
+    files: Sequence[Path]
+
+    def read_title(self) -> str:
+        """Return the first title: a fork may keep its earlier turns in its parents' files."""
+        return next(filter(None, map(self.vendor.read_title, reversed(self.files))), "")
 
 
 def list_conversations(agents: list[Runner]) -> list[Conversation]:
@@ -47,7 +52,9 @@ def list_conversations(agents: list[Runner]) -> list[Conversation]:
             place = f"{who}  {chat['where']}".strip()
             lock = Path(response["locks"], chat["key"])
             if files:
-                found.append(Conversation(runner, vendor, chat["key"], files[0], place, lock))
+                found.append(
+                    Conversation(runner, vendor, chat["key"], files[0], place, lock, files)
+                )
         hint = "send it a message in the chat first"
         problems.append(UsageError(f"{runner.agent} has no conversation to open", hint=hint))
     if not found:
@@ -123,7 +130,9 @@ def resume_conversation(argv: Sequence[str]) -> int:
         if is_taken_back(lock):
             print("The chat took the conversation back, and lacks what was said here since.")
         else:
-            print("The conversation is back in its chat.")
+            # The program has printed a command of its own, which would bypass the chat.
+            again = f"{hints.program()} resume"
+            print(f"The conversation is back in its chat. Reopen it only with `{again}`.")
     return status
 
 

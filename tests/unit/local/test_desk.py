@@ -4,11 +4,15 @@ import json
 import os
 import shlex
 import sys
+import tomllib
+from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from corral.core.errors import UsageError
+from corral.cowboy.runner.sandbox.imports import answer_setup
 from corral.cowboy.vendors.claude import Claude
 from corral.cowboy.vendors.codex import Codex
 from corral.local import handoff, resume
@@ -83,3 +87,57 @@ def test_a_codex_fork_brings_its_parents_and_nothing_else(tmp_path):
         header = {"payload": {"id": name * 8, "history_base": {"thread_id": parent * 8}}}
         write(tmp_path / f"sessions/2026/01/02/rollout-x-{name * 8}.jsonl", header)
     assert [path.stem[-1] for path in Codex().list_session_files(tmp_path, "a" * 8)] == list("abc")
+
+
+def test_a_codex_fork_is_listed_under_its_first_title(tmp_path):
+    files = [tmp_path / "fork", tmp_path / "parent"]
+    for file in files:
+        write(file, {"payload": {"type": "user_message", "message": file.name}})
+    chat = resume.Conversation(mock.Mock(agent="scout"), Codex(), "id", files[0], "", None, files)
+    assert chat.format_row().endswith("parent")
+
+
+def test_a_setting_is_printed_for_pasting_and_only_if_there_is_a_session(
+    tmp_path, monkeypatch, capsys
+):
+    described = {"vendor": "codex", "channels": tmp_path}
+    runner = mock.Mock(deployment=tmp_path)
+    runner.ask.side_effect = [described, described, UsageError("no", hint="Add:\n\npath = 'x'")]
+    monkeypatch.setattr(handoff.runners, "find_runners", lambda *_: [runner])
+    monkeypatch.setenv("CODEX_HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    assert handoff.main([]) == 64
+    assert "has no session" in capsys.readouterr().err
+    header = {"payload": {"id": "a" * 8, "cwd": str(tmp_path)}}
+    write(tmp_path / "sessions/2026/01/02/rollout-x.jsonl", header)
+    assert handoff.main([]) == 64
+    assert tomllib.loads(capsys.readouterr().err.partition("Add:")[2]) == {"path": "x"}
+
+
+def test_a_private_home_approves_the_agents_key_through_no_link(tmp_path):
+    file = tmp_path / ".claude.json"
+    environment = {"ANTHROPIC_API_KEY": "start" + "e" * 20}
+    write(outside := tmp_path / "outside", {"theme": "light"})
+    file.symlink_to(outside)
+    answer_setup(Claude(), tmp_path, environment)
+    assert file.is_symlink()
+    assert json.loads(outside.read_text()) == {"theme": "light"}
+    outside.replace(file)
+    answer_setup(Claude(), tmp_path, environment)
+    assert json.loads(file.read_text()) == {
+        "theme": "light",
+        "hasCompletedOnboarding": True,
+        "customApiKeyResponses": {"approved": ["e" * 20]},
+    }
+
+
+@pytest.mark.suite("ci")
+def test_a_program_that_suspends_itself_goes_on(tmp_path):
+    code = "import sys; from corral.local.desk import relay; "
+    code += "relay.run_program(sys.argv[1:], {}, '/', bytes)"
+    script = "stty raw; echo ready; head -c1; stty sane; kill -STOP $$; echo woken"
+    program = ["/bin/sh", "-c", script]
+    with Window([sys.executable, "-c", code, *program], tmp_path, os.environ) as window:
+        window.shows("ready")
+        window.press("Enter")
+        assert "woken" in window.shows("exited with")

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from corral.cowboy import planned_restart
 from corral.local import cross_signing, say, unit_file
 from corral.local.backups.outside import list_unusable
-from corral.local.lookup import find_deployment
+from corral.local.lookup import Purpose, find_deployment
 from corral.local.sandbox import read_plan
 from corral.local.servers import config_files
 from corral.local.stack import lifecycle, location
@@ -149,6 +149,8 @@ def test_other_commands_prefer_what_runs_here_and_then_the_service(served, trial
     assert find_deployment(None) == served
     assert capsys.readouterr().err == ""
     assert leave_trial() == find_deployment(None)
+    with lifecycle.locked(served):
+        assert find_deployment(None, Purpose.HAND_OFF) == served
 
 
 def test_a_service_with_its_own_dir_belongs_to_where_it_was_installed(trial, tmp_path):

@@ -21,6 +21,7 @@ SHARED_RULES: Final = ".claude/settings.json"
 LOCAL_RULES: Final = ".claude/settings.local.json"
 _HOME: Final = ("CLAUDE_CONFIG_DIR", ".claude")
 _HOME_RULE: Final = re.compile(r"(?!Bash)(\w+)\(~(/.*)")
+_KEY_END_CHARS: Final = 20  # by which Claude recognises an approved key
 _MEMORY_SWITCH: Final = b"CLAUDE_CODE_DISABLE_AUTO_MEMORY"
 _OWN_ORIGINS: Final = ("task-notification", "peer", "coordinator", "observer", "observer-activity")
 _FAILURES: Final = {
@@ -41,6 +42,7 @@ class Claude(Vendor):
     omits_command_input = True
     session_root = HomePath(*_HOME, "")
     handoff_version_min = "0.53.0"
+    setup_file = ".claude.json"
     login_files = (HomePath(*_HOME, ".credentials.json"),)
     notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
     rules_file = SHARED_RULES
@@ -102,6 +104,19 @@ class Claude(Vendor):
             if entry.get("type") == "user" and text and not is_own:
                 return text
         return ""
+
+    def answer_setup(self, stored: str, environment: Mapping[str, str]) -> str:
+        """Skip the introduction and its login, and approve the key, which Enter would reject."""
+        try:
+            before = as_object(json.loads(stored))
+        except (ValueError, RecursionError):
+            return ""
+        after = before | {"hasCompletedOnboarding": True}
+        key_end = environment.get("ANTHROPIC_API_KEY", "").strip()[-_KEY_END_CHARS:]
+        answers = as_object(before.get("customApiKeyResponses"))
+        if key_end and key_end not in as_list(answers.get("rejected")):
+            after["customApiKeyResponses"] = answers | {"approved": [key_end]}
+        return "" if after == before else json.dumps(after, indent=2)
 
     def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
         return ["--cli", "--resume", session_id]

@@ -94,6 +94,7 @@ class Vendor:
 
     session_root: HomePath | None = None
     handoff_version_min = ""  # of its adapter
+    setup_file = ""  # directly in HOME; it has the answers to the terminal's first questions
 
     def locate_sessions(self, environment: Mapping[str, str]) -> Path:
         return self.session_root.locate_folder(environment) if self.session_root else Path()
@@ -107,6 +108,10 @@ class Vendor:
         return []
 
     def read_title(self, path: Path) -> str:
+        return ""
+
+    def answer_setup(self, stored: str, environment: Mapping[str, str]) -> str:
+        """Return the new text of a private home's `setup_file`, or nothing to keep it."""
         return ""
 
     def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:

@@ -33,9 +33,12 @@ class Entry:
     def read_change_s(self) -> float:
         return self.path.lstat().st_mtime
 
+    def read_title(self) -> str:
+        return self.vendor.read_title(self.path)
+
     def format_row(self) -> str:
         when = time.strftime("%b %d %H:%M", time.localtime(self.read_change_s()))
-        title = " ".join(self.vendor.read_title(self.path).split())[:TITLE_MAX_CHARS]
+        title = " ".join(self.read_title().split())[:TITLE_MAX_CHARS]
         cells = self.id[:ID_SHOWN_CHARS], when, self.runner.agent, self.place, title
         return printable("  ".join(filter(None, cells)))
 
@@ -98,12 +101,20 @@ def run_command(name: str, command: Callable[[], int]) -> int:
         print(file=sys.stderr)
         return 130
     except (CorralError, OSError) as error:
-        print(f"{name}: {error}", file=sys.stderr)
+        print_error(name, error)
         return getattr(error, "exit_code", 74)
+
+
+def print_error(name: str, error: Exception) -> None:
+    """Print an error. A hint of several lines gets no parentheses, because it will be pasted."""
+    if isinstance(error, CorralError) and "\n" in error.hint:
+        print(f"{name}: {error.message}\n{error.hint}\n", file=sys.stderr)
+    else:
+        print(f"{name}: {error}", file=sys.stderr)
 
 
 def explain_absence(name: str, problems: Sequence[CorralError]) -> CorralError:
     """Print each agent's reason for having nothing to choose from, and return the last."""
     for problem in problems[:-1]:
-        print(f"{name}: {problem}", file=sys.stderr)
+        print_error(name, problem)
     return problems[-1]

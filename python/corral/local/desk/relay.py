@@ -22,6 +22,7 @@ CHUNK_BYTES: Final = 64 * 1024
 EXIT_GRACE_S: Final = 3.0
 REPLY_WAIT_S: Final = 1.0
 QUIET_S: Final = 0.2
+SUSPEND_WAIT_S: Final = 0.5
 # A killed program leaves these on: the other screen, mouse and focus reports, and extended keys.
 _RESET: Final = (
     b"\x1b[?2026l\x1b[<99u\x1b7\x1b[r\x1b8\x1b[?1047l\x1b[?1000;1002;1003;1004;1006;2004;2031l"
@@ -80,9 +81,10 @@ def _relay(pid: int, outer: int, filter_output: Callable[[bytes], bytes]) -> Non
     exited = os.pidfd_open(pid)
     os.set_blocking(outer, False)
     typed = b""
+    wait_s = None
     while True:
         sources = [exited, outer] if typed else [exited, outer, KEYBOARD]
-        readable, writable, _ = select.select(sources, [outer] if typed else [], [])
+        readable, writable, _ = select.select(sources, [outer] if typed else [], [], wait_s)
         _show(filter_output(_read_output(outer)))
         if exited in readable:
             return
@@ -92,8 +94,11 @@ def _relay(pid: int, outer: int, filter_output: Callable[[bytes], bytes]) -> Non
         if KEYBOARD in readable:
             if not (typed := os.read(KEYBOARD, CHUNK_BYTES)):
                 return
+            wait_s = SUSPEND_WAIT_S
+        elif not (readable or writable):
+            wait_s = None
             if termios.tcgetattr(outer)[tty.LFLAG] & termios.ICANON:
-                os.killpg(pid, signal.SIGCONT)  # after Ctrl-Z, there is no shell for `fg`
+                os.killpg(pid, signal.SIGCONT)  # after Ctrl-Z, `fg` would go to the model
 
 
 def _read_output(outer: int) -> bytes:

@@ -35,7 +35,7 @@ def find_runners(chosen: Path | None, agent: str | None) -> list[Runner]:
     """Return the ACP agents, or the named one. This process gets the deployment's settings."""
     if "CORRAL_AGENT" in os.environ:
         raise UsageError("only the deployment's owner can run this, in their own shell")
-    directory = lookup.find_deployment(chosen)
+    directory = lookup.find_deployment(chosen, lookup.Purpose.HAND_OFF)
     if lookup.is_stopped(directory):
         raise lookup.explain_stopped(directory)
     variables = programs.build_variables([directory], os.environ.get("PATH", os.defpath))

@@ -101,7 +101,7 @@ class Desk:
                     return vendor, command[:position]
         raise UsageError(f"hand-off needs Claude or Codex, and {self.pool.agent} is neither")
 
-    def locate_folder(self, folder: Path) -> Location:
+    def locate_folder(self, folder: Path, config: str = "corral.toml") -> Location:
         """Return the location at which the agent works on a folder's own files."""
         projects = self.plan.projects
         names = [name for name in projects if is_same_folder(projects[name]["path"], folder)]
@@ -115,8 +115,8 @@ class Desk:
         name = names[0] if names else self._propose_name(folder)
         raise UsageError(
             f"{printable(folder)} is not a folder that {self.pool.agent} shares with you",
-            hint=f"put this in corral.toml{', in place of that project,' if names else ''} "
-            f"and restart:\n\n[agents.{self.pool.agent}.projects.{name}]\n"
+            hint=f"Put this in {config}{', in place of that project,' if names else ''} "
+            f"and restart Corral:\n\n[agents.{self.pool.agent}.projects.{name}]\n"
             f"path = {json.dumps(str(folder), ensure_ascii=not str(folder).isprintable())}\n"
             'checkout = "shared"',
         )
@@ -158,7 +158,8 @@ class Desk:
     def _check_version(self, vendor: Vendor) -> None:
         search_path = build_search_path(self.plan, self.launcher.directory)
         if hint := find_update(self.plan.command, search_path, vendor.handoff_version_min):
-            raise UsageError(f"{vendor.program} is too old for a hand-off", hint=hint)
+            problem = f"{self.pool.agent}'s {vendor.program} is too old for a hand-off"
+            raise UsageError(problem, hint=hint)
 
     def _propose_name(self, folder: Path) -> str:
         words = re.findall("[a-z][a-z0-9]*", folder.name.lower())

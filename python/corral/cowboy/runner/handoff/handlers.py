@@ -17,6 +17,7 @@ from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.handoff.desk import Desk
 from corral.cowboy.runner.handoff.records import CHAT_RECORD, ChatRecord, Offer, parse_record
 from corral.cowboy.runner.plan import TOKEN_VARIABLE, agent_environment
+from corral.cowboy.runner.sandbox import imports
 from corral.cowboy.vendors.session_files import SESSION_ID
 
 OFFERED = register("handoff.offer.stored", "an offer is stored; the chat was not told")
@@ -35,22 +36,28 @@ class DeskHandlers:
 
     def table(self) -> dict[str, Handler]:
         return {
+            "describe": self.describe_agent,
             "check": self.check_folder,
             "offer": self.store_offer,
             "chats": self.list_chats,
             "lend": self.lend_session,
         }
 
-    async def check_folder(self, request: Request) -> dict[str, object]:
-        """Name the agent's vendor, if the agent can continue a session of `folder`."""
+    async def describe_agent(self, _: Request) -> dict[str, object]:
+        """Name the agent's vendor, if the agent can take part in a hand-off."""
         self._reload()
-        vendor, _ = self._desk.find_vendor()
-        self._desk.locate_folder(Path(str(request["folder"])))
+        vendor, _command = self._desk.find_vendor()
         return {"vendor": vendor.keyword, "channels": str(self._desk.channels)}
+
+    async def check_folder(self, request: Request) -> dict[str, object]:
+        """Refuse a `folder` that is not shared, with the setting for the file `config`."""
+        self._desk.locate_folder(Path(str(request["folder"])), str(request["config"]))
+        return {}
 
     async def store_offer(self, request: Request) -> dict[str, object]:
         """Replace the offer to `person`, and return the text for their chat."""
-        await self.check_folder(request)
+        await self.describe_agent(request)
+        self._desk.locate_folder(Path(str(request["folder"])))
         session_id = _check_id(request["session_id"])
         title = self._desk.shorten_title(str(request["title"]))
         offer = Offer(session_id, title, str(request["folder"]), str(request["root"]), wall_ms())
@@ -90,6 +97,10 @@ class DeskHandlers:
             desk.pool.retire(warm, MOVED if warm.late.would_interrupt(exited=False) else "")
         if desk.pool.has_process(workplace.channel):
             return {"waits_for": "adapter"}
+        if sandbox := desk.launcher.sandbox:
+            vendor, _ = desk.find_vendor()
+            with contextlib.suppress(OSError):  # the program then asks
+                imports.answer_setup(vendor, sandbox.plan.home, desk.plan.environment)
         forks.mark_lent(workplace.channel)
         desk.locks.mark_open(chat.session, workplace.directory)
         crashpoint(LENT)
