@@ -22,7 +22,7 @@ def row(number: int, reason: Reason) -> dict[str, Any]:
     return {
         "event_id": f"$m{number}", "room_id": "!room", "seq": number + 1, "reason": reason.value,
         "state": TERMINAL_STATE_OF[reason].value, "a2a_message_id": f"message-{number}",
-        "prompt": None,
+        "prompt": None, "thread_root": None,
         "result": None, "artifacts": None, "job_id": number, "primary_event_id": f"$ours{number}",
     }  # fmt: skip
 

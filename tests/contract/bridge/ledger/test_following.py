@@ -18,7 +18,7 @@ from corral.bridge.worker.context import AgentPolicy
 from corral.bridge.worker.progress import ASKING
 from corral.bridge.worker.questions import STILL_WAITING
 from corral.bridge.worker.reply import RETRY_OFFER
-from corral.local.servers.wait import until_true
+from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, mention
 
@@ -132,11 +132,16 @@ async def test_an_answer_cannot_approve_a_question_that_was_not_shown(bridge):
     first = await bridge.wait_for_question()
     rooms.problems = [Unreachable("down")] * 10_000
     await bridge.answer("yes")
-    await until_true(lambda: len(rooms.problems) < 10_000, PATIENCE_S, "the second question")
+
+    async def is_posting():
+        return len(controls := await bridge.controls()) == 3 and controls[-1][1] == "prepared"
+
+    await until_async(is_posting, PATIENCE_S, "the second question")
     early = rooms.answer(first, "yes", follows=None)
     del rooms.timeline[early.event_id]  # its timestamp would give it away
     await bridge.receive(early)
-    await bridge.reaches("denied")
+    left = len(rooms.problems)  # an attempt that is under way may not have seen the answer
+    await until_true(lambda: len(rooms.problems) < left, PATIENCE_S, "another failure")
     rooms.problems.clear()
     await bridge.answer("no", question=2)
     await bridge.quiet(2)
