@@ -12,7 +12,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from corral.core.errors import UsageError
-from corral.cowboy.runner.sandbox.imports import answer_setup
 from corral.cowboy.vendors.claude import Claude
 from corral.cowboy.vendors.codex import Codex
 from corral.local import handoff, resume
@@ -112,23 +111,6 @@ def test_a_setting_is_printed_for_pasting_and_only_if_there_is_a_session(
     write(tmp_path / "sessions/2026/01/02/rollout-x.jsonl", header)
     assert handoff.main([]) == 64
     assert tomllib.loads(capsys.readouterr().err.partition("Add:")[2]) == {"path": "x"}
-
-
-def test_a_private_home_approves_the_agents_key_through_no_link(tmp_path):
-    file = tmp_path / ".claude.json"
-    environment = {"ANTHROPIC_API_KEY": "start" + "e" * 20}
-    write(outside := tmp_path / "outside", {"theme": "light"})
-    file.symlink_to(outside)
-    answer_setup(Claude(), tmp_path, environment)
-    assert file.is_symlink()
-    assert json.loads(outside.read_text()) == {"theme": "light"}
-    outside.replace(file)
-    answer_setup(Claude(), tmp_path, environment)
-    assert json.loads(file.read_text()) == {
-        "theme": "light",
-        "hasCompletedOnboarding": True,
-        "customApiKeyResponses": {"approved": ["e" * 20]},
-    }
 
 
 @pytest.mark.suite("ci")

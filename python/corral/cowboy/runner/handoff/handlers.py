@@ -14,10 +14,10 @@ from corral.core.system.mounts import is_usable_folder
 from corral.cowboy.control_socket import Handler, Request
 from corral.cowboy.runner.acp.session import forks
 from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.handoff import setup_answers
 from corral.cowboy.runner.handoff.desk import Desk
 from corral.cowboy.runner.handoff.records import CHAT_RECORD, ChatRecord, Offer, parse_record
 from corral.cowboy.runner.plan import TOKEN_VARIABLE, agent_environment
-from corral.cowboy.runner.sandbox import imports
 from corral.cowboy.vendors.session_files import SESSION_ID
 
 OFFERED = register("handoff.offer.stored", "an offer is stored; the chat was not told")
@@ -97,10 +97,6 @@ class DeskHandlers:
             desk.pool.retire(warm, MOVED if warm.late.would_interrupt(exited=False) else "")
         if desk.pool.has_process(workplace.channel):
             return {"waits_for": "adapter"}
-        if sandbox := desk.launcher.sandbox:
-            vendor, _ = desk.find_vendor()
-            with contextlib.suppress(OSError):  # the program then asks
-                imports.answer_setup(vendor, sandbox.plan.home, desk.plan.environment)
         forks.mark_lent(workplace.channel)
         desk.locks.mark_open(chat.session, workplace.directory)
         crashpoint(LENT)
@@ -126,7 +122,8 @@ class DeskHandlers:
         sandbox = desk.launcher.sandbox
         if sandbox and (grant := workplace.prepare_grant(sandbox)):
             sandbox.check()
-            command = sandbox.confine(command, environment["PATH"], workplace.directory, grant)
+            confined = sandbox.confine(command, environment["PATH"], workplace.directory, grant)
+            command = [*confined[: -len(command)], *setup_answers.build_prefix(vendor), *command]
         return {
             "command": command,
             "environment": environment,

@@ -1,10 +1,9 @@
-"""What a private home gets from outside: deny and ask rules, instructions, set-up answers."""
+"""What a private home gets from the user's: deny and ask rules, and on request instructions."""
 
 import contextlib
 import os
 import stat
 import subprocess
-import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -52,22 +51,6 @@ def read_rules(vendors: Sequence[Vendor], user_home: Path, home: Path) -> dict[s
         if text:
             merged[name] = text.encode()
     return merged
-
-
-def answer_setup(vendor: Vendor, home: Path, environment: Mapping[str, str]) -> None:
-    """Make the vendor's terminal program use the agent's login. Raises `OSError`."""
-    if not vendor.setup_file:
-        return
-    if text := vendor.answer_setup(_read_own(home, vendor.setup_file), environment):
-        descriptor, draft = tempfile.mkstemp(dir=home)  # follows no link, and nor does the rename
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(text.encode())
-                file.flush()
-                os.fsync(descriptor)
-            Path(draft).replace(home / vendor.setup_file)
-        finally:
-            Path(draft).unlink(missing_ok=True)
 
 
 def _read_own(home: Path, name: str) -> str:

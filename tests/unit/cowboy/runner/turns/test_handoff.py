@@ -1,7 +1,9 @@
 """A session moves between a terminal and a chat: for its owner only, and with one writer."""
 
 import contextlib
+import json
 import os
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -57,6 +59,12 @@ async def open_terminal(runner, request):
 
     command = await until_async(ask, WAIT_S, "the session")
     return runner.folder / f".claude/projects/chat/{command[-1]}.jsonl"
+
+
+def run_terminal(launch, typed):
+    return subprocess.check_output(
+        launch["command"], env=launch["environment"], input=typed.encode()
+    )
 
 
 async def test_only_its_person_accepts_an_offer_and_gets_a_fork_in_the_chats_mode(runner):
@@ -118,7 +126,7 @@ async def test_a_private_home_gets_one_session_and_none_through_a_link(runner, t
     (link := home / ".claude/projects").parent.mkdir(parents=True)
     (home / "elsewhere").mkdir()
     link.symlink_to(home / "elsewhere")
-    await start(runner)
+    await start(runner, environment={"ANTHROPIC_API_KEY": "start" + "e" * 20})
     await offer(runner)
     assert "could not be copied" in await runner.say("!handoff accept", **DIRECT)
     assert not list(home.rglob("*.jsonl"))
@@ -129,8 +137,16 @@ async def test_a_private_home_gets_one_session_and_none_through_a_link(runner, t
     copied = {path.name for path in link.glob("shop/**/*") if path.is_file()}
     assert copied == {f"{DESK_ID}.jsonl", "a.jsonl"}
     assert not (home / "elsewhere/leak").exists()
+    write(home / ".claude.json", {"theme": "light"})
     async with lock_chat(runner) as request:
-        assert (await runner.desk["lend"](request))["command"][0].endswith("/bwrap")
+        launch = await runner.desk["lend"](request)
+    assert json.loads(
+        run_terminal(launch, f"cat {tmp_path / DESK_FILE} ~/.claude.json; exit 0")
+    ) == {
+        "theme": "light",
+        "hasCompletedOnboarding": True,
+        "customApiKeyResponses": {"approved": ["e" * 20]},
+    }
 
 
 @pytest.mark.parametrize("name", ["shop/src", "cloned", '9 "Läden"'])
