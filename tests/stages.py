@@ -81,7 +81,9 @@ FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # Each of these is a single stage, so that no core idles between folders. Long tests come first.
 WITHOUT_VM = ("crash", "contract", "lint", "nix", "unit")
 SUITES = {
-    "quick": Stage("quick", 900, folders=WITHOUT_VM, parts=("unit", "contract/bridge", "crash")),
+    "quick": Stage(
+        "quick", 900, folders=WITHOUT_VM, parts=("unit", "unit/cowboy", "contract/bridge")
+    ),
     "ci": Stage("ci", 2400, folders=WITHOUT_VM, spare_workers=2),
 }
 
@@ -172,7 +174,11 @@ def divide_stage(stage: Stage, selection: Selection) -> list[list[str]]:
     parts = [f"tests/{part}" for part in stage.parts]
     rest = [path for path in tests if path not in parts] + [f"--ignore={part}" for part in parts]
     dots = "--override-ini=console_output_style=classic"  # the processes share the terminal
-    return [[dots, *rest], *([dots, part] for part in parts)]
+    commands = [[dots, *rest]]
+    for part in parts:
+        nested = [f"--ignore={other}" for other in parts if other.startswith(f"{part}/")]
+        commands.append([dots, part, *nested])
+    return commands
 
 
 def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:

@@ -42,7 +42,6 @@ def test_ruff_finds_nothing() -> None:
     assert_clean(run([*RUFF, "check", "--no-fix", "--output-format=concise", "."]))
 
 
-@pytest.mark.suite("quick")
 def test_ruff_format_would_change_nothing() -> None:
     assert_clean(run([*RUFF, "format", "--check", "."]))
 

@@ -10,7 +10,7 @@ from tests.harness.bridge.encrypted_stack import GHOST
 from tests.harness.bridge.nio_person import ok, shown
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_it_answers_in_an_encrypted_chat():
     async with account_stack() as stack, stack.sender(ALICE) as alice:
         await stack.start(BRIDGE)
