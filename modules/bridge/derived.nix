@@ -16,7 +16,9 @@ let
         lib.optionals config.services.a2a-gateway.enable (lib.attrValues gateway.agents)
       );
     in
-    lib.optionalAttrs (served != null && served.description != "") { inherit (served) description; };
+    lib.optionalAttrs (served != null && served.description != "") {
+      inherit (served) description;
+    };
 in
 rec {
   user = "a2a-bridge";

@@ -52,8 +52,8 @@ let
       idempotent.keepDefault = true;
       reconcile.keepDefault = true;
       answer_max_bytes.note = "An agent behind a gateway gets 16 MiB.";
-      prompt_max_bytes.note = "Unset: the limit in a gateway's card, such as 7168 for a live session.";
-      input_wait_timeout_s.note = "Unset: the value in `settings`, or else what a gateway's card allows.";
+      prompt_max_bytes.note = "Unset: a gateway's own limit, such as 7168 for a live session.";
+      input_wait_timeout_s.note = "Unset: the value in `settings`, or else a gateway's own limit.";
       task_timeout_s.description = ''
         Timeout of one task. Unset: the value in `settings`. If that is unset too, an agent behind
         a gateway is limited by its own `turn_timeout_s`.

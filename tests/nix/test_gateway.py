@@ -170,6 +170,7 @@ def test_every_setting_of_the_program_has_an_option() -> None:
         "password_file",
         "turn_timeout_s",
         "approval_timeout_s",
+        "prompt_max_bytes",
         "schedule_tool",
         "shared_files",
     } == set(AgentEntry.model_fields)

@@ -18,6 +18,7 @@ def test_there_are_files() -> None:
     assert nix.EXAMPLES / "demo.nix" in PURE_FILES
 
 
+@pytest.mark.suite("ci")
 @pytest.mark.parametrize("path", FILES, ids=repository.name)
 def test_style(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
