@@ -16,6 +16,7 @@ import pytest
 
 from corral.bridge.ports import Submission, Task, TaskState
 from corral.core.redis import urls
+from corral.core.wire.waits import Wait
 from corral.cowboy.streams import admin
 from corral.cowboy.streams.connection import RedisFault
 from corral.local.servers.wait import at
@@ -210,14 +211,14 @@ async def test_a_planned_failover_loses_no_task_of_the_gateway(cowboy, tmp_path,
             for name in [f"t-{len(tasks) + n}" for n in range(count)]:
                 message = Submission(AGENT, name, name, None, f"{name}\n", "@a:b.test")
                 tasks[name] = message
-                await until_state(message, set(TaskState) - {TaskState.SUBMITTED})
+                await until_task(message, "published", lambda view: view.wait is not Wait.DELIVERY)
 
-        async def until_state(message, states):
+        async def until_task(message, what, condition):
             async def reached():
                 task = await agents.send(message)
-                return isinstance(task, Task) and task.view.state in states and task.view
+                return isinstance(task, Task) and condition(task.view) and task.view
 
-            return await site.house.until_async(reached, f"{states}", PATIENCE_S)
+            return await site.house.until_async(reached, f"a {what} task", PATIENCE_S)
 
         try:
             async with gateway.client() as agents:
@@ -231,8 +232,9 @@ async def test_a_planned_failover_loses_no_task_of_the_gateway(cowboy, tmp_path,
                 await publish(rng.randint(0, 5))
                 if cowboy == "stopped":
                     await site.house.start(DAEMON)
+                ends = {TaskState.COMPLETED, TaskState.FAILED}
                 for name, message in tasks.items():
-                    view = await until_state(message, {TaskState.COMPLETED, TaskState.FAILED})
+                    view = await until_task(message, "finished", lambda view: view.state in ends)
                     lost = cowboy == "running" and "lost the reply" in view.text
                     assert lost or view.text.strip() == name
         finally:
