@@ -16,7 +16,7 @@ from corral.local.servers import synapse
 from corral.local.servers.matrix_client import shown
 from corral.local.servers.wait import until
 from corral.local.stack.bridge import PERSON, ghost_of
-from tests.contract.local.kit import WAIT_S
+from tests.contract.local.kit import WAIT_S, find_paths
 from tests.crash.test_real_sandbox import open_shell
 from tests.harness.agents.lab import ENVIRONMENT, AgentLab, home_files, write
 from tests.harness.agents.window import Window
@@ -93,7 +93,8 @@ def tell_terminal(window, base, known):
     """Say the last word, and wait until the reply is in the session's file."""
     window.enter(f"WORD-{known.rpartition(',')[2]}")
     window.shows(reply := f"remembered: {known}")
-    files = [*base.parent.rglob("projects/*/*.jsonl"), *base.parent.rglob("rollout-*.jsonl")]
+    patterns = ("projects/*/*.jsonl", "rollout-*.jsonl")
+    files = [file for pattern in patterns for file in find_paths(base.parent, pattern)]
     until(lambda: any(reply in file.read_text() for file in files), WAIT_S, "the stored reply")
 
 

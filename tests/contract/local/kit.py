@@ -23,6 +23,12 @@ from tests.harness.console import Console
 WAIT_S = 180.0
 
 
+def find_paths(folder, pattern):
+    """Like `Path.rglob`, which in Python 3.11 fails if a running program removes a folder."""
+    paths = (Path(top, name) for top, folders, files in os.walk(folder) for name in folders + files)
+    return [path for path in paths if path.relative_to(folder).match(pattern)]
+
+
 @dataclass
 class Terminal:
     process: asyncio.subprocess.Process
@@ -62,7 +68,7 @@ class Shell:
     def glob(self, pattern):
         """Find files of the deployments, in the current place or in that of earlier releases."""
         parents = (Path(self.env["XDG_STATE_HOME"]), self.folder / ".corral")
-        return [file for parent in parents for file in parent.rglob(pattern)]
+        return [file for parent in parents for file in find_paths(parent, pattern)]
 
     def start(self, *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=None):
         return subprocess.Popen(
