@@ -19,18 +19,19 @@ README = Path(__file__).parents[3] / "README.md"
 @pytest.mark.timeout(600)
 async def test_the_command_keeps_an_edit_and_the_agent_answers(reachable, server, bot, alice):  # noqa: F811
     home, work = reachable / "home", reachable / "home/agent"
-    (work / "bin").mkdir(parents=True)
-    for name, script in {
-        "systemctl": "printf '%s=off\\n' ActiveState SubState UnitFileState",
-        "claude-agent-acp": f"exec {shlex.join(scripted(work)['command'])}",
+    # Corral takes none of its own programs from a folder that the sandbox can write.
+    for program, script in {
+        reachable / "bin/systemctl": "printf '%s=off\\n' ActiveState SubState UnitFileState",
+        work / "bin/claude-agent-acp": f"exec {shlex.join(scripted(work)['command'])}",
     }.items():
-        (work / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
-        (work / "bin" / name).chmod(0o755)
+        program.parent.mkdir(parents=True)
+        program.write_text(f"#!/bin/sh\n{script}\n")
+        program.chmod(0o755)
     (home / "password").write_text(BOT_PASSWORD)
     shell = Shell(work)
     shell.env |= dict.fromkeys(("HOME", "XDG_CONFIG_HOME"), str(home))
     shell.env |= {"XDG_STATE_HOME": str(reachable / "s"), "ANTHROPIC_API_KEY": "dummy"}
-    shell.env["PATH"] = f"{work}/bin:{shell.env['PATH']}"
+    shell.env["PATH"] = f"{reachable}/bin:{work}/bin:{shell.env['PATH']}"
     (line,) = re.findall(r"(?m)^corral (service install .*)", README.read_text())
     words = shlex.split(
         line.replace("@me:example.org", ALICE).replace("example.org", "corral.test")
