@@ -147,7 +147,7 @@ class BridgeSettings(ServiceSettings):
         "to deliver. 0: never.",
     )  # fmt: skip
     catch_up_age_max_s: float = Field(
-        default=900.0, gt=0, le=86_400, description="Catch-up ignores older events."
+        default=900.0, gt=0, le=domain.CATCH_UP_MAX_S, description="Catch-up ignores older events."
     )
     plain_direct_chats: bool = Field(
         default=True,

@@ -19,7 +19,7 @@ from corral.bridge.ids import Stage
 from corral.bridge.incoming import ANSWERED_BY, COMMAND_ANSWERED_BY, REFUSED
 from corral.bridge.matrix.api import REQUEST_ERRORS
 from corral.bridge.matrix.fields import as_dict, as_int, as_list, as_text
-from corral.bridge.matrix.messages import OUR_ID, PARTIAL, PLACEHOLDER
+from corral.bridge.matrix.messages import OUR_ID, PARTIAL, is_placeholder
 
 PAGE_EVENTS: Final = 100
 PAGES_MAX: Final = 100
@@ -67,7 +67,7 @@ async def _list_reply_ids(
             own = [event for event in events if event.get("sender") in senders]
             for event in own:
                 content = as_dict(event, "content")
-                if not content.get(PARTIAL) and content.get("body") != PLACEHOLDER:
+                if not content.get(PARTIAL) and not is_placeholder(content):
                     found.add(str(content.get(OUR_ID)))
             end = as_text(page.get("end"))
             if not end or end == query.get("from") or (own and _read_time_ms(own[-1]) < since_ms):

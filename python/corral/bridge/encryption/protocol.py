@@ -18,7 +18,7 @@ from vodozemac import Account, Curve25519PublicKey, GroupSession, InboundGroupSe
 
 from corral.bridge.encryption.attachments import from_base64, to_base64
 from corral.bridge.matrix.fields import DECRYPTED
-from corral.bridge.matrix.messages import OUR_ID, PARTIAL, PLACEHOLDER
+from corral.bridge.matrix.messages import OUR_ID, PARTIAL, is_placeholder
 
 OLM: Final = "m.olm.v1.curve25519-aes-sha2"
 MEGOLM: Final = "m.megolm.v1.aes-sha2"
@@ -372,7 +372,7 @@ def encrypt_event(
     # The homeserver needs the relation to build threads and edits.
     # After a restore, our id (the transaction id) shows that a request was answered.
     cleartext = {name: content[name] for name in (RELATION, OUR_ID) if name in content}
-    if content.get("body") == PLACEHOLDER:
+    if is_placeholder(content):
         cleartext[PARTIAL] = True
     return cleartext | {
         "algorithm": MEGOLM,

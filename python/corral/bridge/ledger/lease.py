@@ -207,6 +207,9 @@ class LeasedJob:
     async def plan_placeholder(self) -> None:
         await self.change("placeholder_planned")
 
+    async def adopt_placeholder(self, event_id: str) -> None:
+        await self.change("placeholder_found", event_id)
+
     async def record_primary_event(self, event_id: str) -> None:
         await self.change("primary_sent", event_id)
 

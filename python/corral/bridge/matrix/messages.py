@@ -33,6 +33,7 @@ _FENCE_RESERVE_BYTES: Final = 2 * markdown.FENCE_LINE_MAX + 2
 _ROOM_PING: Final = re.compile(r"@(?=room\b)", re.IGNORECASE)
 
 PLACEHOLDER: Final = "Working on it …"
+_PLACEHOLDER: Final = re.compile(f"(?:.+: )?{PLACEHOLDER}")
 FAILED: Final = "The agent reports that it failed."
 CANCELED_BY: Final = "Canceled by"
 HOW_TO_ANSWER: Final = "(Reply to this message to answer.)"
@@ -183,6 +184,11 @@ class _Part(NamedTuple):
 
     text: str
     html: str | None = None
+
+
+def is_placeholder(content: Content) -> bool:
+    """Whether the content is a placeholder, with or without the header of its origin."""
+    return "m.new_content" not in content and bool(_PLACEHOLDER.fullmatch(str(content.get("body"))))
 
 
 def locate_job(

@@ -346,6 +346,14 @@ UPDATE bridge_delegations
    AND state IN ('a2a_prepared', 'awaiting_task', 'awaiting_input') AND primary_event_id IS NULL
 RETURNING *;
 
+-- name: placeholder_found
+-- It was posted after the backup from which this row comes.
+UPDATE bridge_delegations
+   SET generation = generation + 1, placeholder = true, primary_event_id = $4, faults = 0
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+   AND state = 'reply_pending' AND primary_event_id IS NULL
+RETURNING *;
+
 -- name: primary_sent
 UPDATE bridge_delegations
    SET generation = generation + 1, primary_event_id = $4, faults = 0

@@ -12,6 +12,10 @@ UPDATE bridge_storage SET restored_at = statement_timestamp();
 -- name: is_job_earlier
 SELECT created_at < restored_at FROM bridge_delegations, bridge_storage WHERE job_id = $1;
 
+-- name: is_job_near
+SELECT created_at < restored_at + make_interval(secs => $2)
+  FROM bridge_delegations, bridge_storage WHERE job_id = $1;
+
 -- name: is_earlier
 SELECT $1 < restored_at FROM bridge_storage;
 

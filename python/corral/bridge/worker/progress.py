@@ -19,7 +19,7 @@ from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Problem, Sent, TaskView
-from corral.bridge.worker import controls, endings, send_event
+from corral.bridge.worker import controls, earlier_posts, endings, send_event
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.steps import SILENT, Silence, format_step, format_todo
 from corral.core.crashpoints import crashpoint
@@ -43,6 +43,7 @@ class Progress:
         self._shown = ""
         self._next_edit = -math.inf
         self._silence = Silence(machine)
+        self._has_final_edit: bool | None = None  # from before a restore; None: not checked yet
 
     async def show(self, view: TaskView, age_s: float) -> None:
         """Record the task's step for `!status`, and post what is new."""
@@ -120,6 +121,10 @@ class Progress:
         if not isinstance(room, Room) or room.bridged:  # networks limit the number of edits
             return
         try:
+            if self._has_final_edit is None:
+                self._has_final_edit = await earlier_posts.has_final_edit(run)
+            if self._has_final_edit:
+                return
             send = _edit_message if _find_edited(run) else _post_message
             self._shown = text if await send(run, text) else ""
         except send_event.Undeliverable:
@@ -174,6 +179,8 @@ async def close_message(run: JobRun) -> None:
     with contextlib.suppress(send_event.Undeliverable):
         if job.progress_event_id == "" and (sent := await send_event.retry_request(run, search)):
             await run.lease.record_progress_event(sent.event_id)
+        if earlier := await earlier_posts.find_progress_message(run):
+            await run.lease.record_progress_event(earlier.event_id)
         if run.job.progress_event_id or await endings.is_placeholder_left(run):
             txn_id = send_event.event_txn_id(run, Stage.PROGRESS, 1)
             await _post_partial_edit(run, txn_id, endings.name_outcome(job.reason), required=True)

@@ -22,7 +22,7 @@ from corral.bridge.matrix.messages import (
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Content, Reader
 from corral.bridge.schedules import runs
-from corral.bridge.worker import cancellations, controls, endings, progress
+from corral.bridge.worker import cancellations, controls, earlier_posts, endings, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.readers import check_asker
 from corral.bridge.worker.send_event import (
@@ -100,7 +100,9 @@ async def _post_result(run: JobRun) -> None:
     if not edit and await _is_direct_chat(run):  # an edit notifies only through its mention
         parts = [add_notification(part, "", plain=False) for part in parts]
     first, *rest = parts
-    await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts)))
+    if not await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts))):
+        await _post_result(run)  # this time as an edit
+        return
     done, total = len(run.job.part_event_ids), len(rest) + len(artifacts)
     refusal = None
     for slot in range(done, total):
@@ -143,17 +145,24 @@ def _mark_continued(content: Content, following: int) -> Content:
     return {**content, CONTINUED: True} if following else content
 
 
-async def _post_first_part(run: JobRun, content: Content) -> None:
-    """Post the reply, or the edit that replaces the placeholder, unless the room has it."""
+async def _post_first_part(run: JobRun, content: Content) -> bool:
+    """Post the reply, or the edit that replaces the placeholder, unless the room has it.
+
+    Return False if the room has a placeholder instead, which the ledger has now recorded.
+    """
     job = run.job
     if job.edit_event_id if job.placeholder else job.primary_event_id:
-        return
+        return True
     await progress.confirm_partial_edit(run)
     event_id = await post_message(run, _first_txn_id(run), content)
     crashpoint(crashpoints.EDIT_SENT if job.placeholder else crashpoints.REPLY_SENT)
+    if not job.placeholder and await earlier_posts.is_earlier_placeholder(run, event_id):
+        await run.lease.adopt_placeholder(event_id)
+        return False
     record = run.lease.record_edit_event if job.placeholder else run.lease.record_primary_event
     await record(event_id)
     crashpoint(crashpoints.REPLY)
+    return True
 
 
 def _first_txn_id(run: JobRun) -> str:

@@ -34,6 +34,7 @@ class StubHomeserver:
         self.withheld = []  # the user, device and code of each key that the bridge withheld
         self.tokens, self.expired_tokens = [], set()  # `tokens` has each request's access token
         self.account = "@scout:example.org"  # whom a password or an access token belongs to
+        self.event_of_transaction = None  # a dict makes it remember transaction ids
         self._changed, self._now_ms = asyncio.Event(), 0
 
     def add(self, room_id, sender, kind, content, **fields):
@@ -93,8 +94,8 @@ class StubHomeserver:
                 return refuse(400, "M_UNKNOWN")
             case ["sync"]:
                 found = await self._sync(user, request.query)
-            case ["rooms", room_id, "send", kind, _]:
-                found = self.add(room_id, user, kind, json.loads(body))
+            case ["rooms", room_id, "send", kind, txn_id]:
+                found = self._send(room_id, user, kind, json.loads(body), txn_id)
             case ["rooms", room_id, "leave" as membership] | ["join" as membership, room_id]:
                 found = self.set_member(room_id, user, membership)
             case ["rooms", room_id, *path]:
@@ -102,6 +103,12 @@ class StubHomeserver:
             case path:
                 found = self._serve_user(user, path, json.loads(body or "{}"), request.query)
         return refuse(404, "M_NOT_FOUND") if found is None else web.json_response(found)
+
+    def _send(self, room_id, user, kind, content, txn_id):
+        known = {} if self.event_of_transaction is None else self.event_of_transaction
+        if txn_id not in known:
+            known[txn_id] = self.add(room_id, user, kind, content)
+        return known[txn_id]
 
     def _read_room(self, room_id, path, query):
         state, found = self.state(room_id), {}

@@ -1,0 +1,59 @@
+"""Recognise what a job posted after a backup, and a restored ledger therefore does not know.
+
+The job's transaction ids stay the same, so a post that repeats one adds nothing to the room.
+"""
+
+from functools import partial
+
+from corral.bridge.domain import CATCH_UP_MAX_S
+from corral.bridge.ids import Stage
+from corral.bridge.ledger import restores
+from corral.bridge.matrix import messages, resend
+from corral.bridge.matrix.fields import as_dict
+from corral.bridge.ports import Problem, Sent
+from corral.bridge.worker import send_event
+from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.preflight import FRESH_JOB_S
+
+
+async def is_earlier_placeholder(run: JobRun, event_id: str) -> bool:
+    """Whether the event that came back for the reply is a placeholder, which has the same id."""
+    if run.job.plain:
+        return False
+    # Any job that has waited is checked, because a restore from a snapshot goes unnoticed.
+    is_fresh = await run.lease.read_age_s() < FRESH_JOB_S
+    if is_fresh and not await _is_near_restore(run):
+        return False
+    event = await send_event.fetch_event(run, event_id)
+    content = as_dict(event, "content")
+    # Without its key, an encrypted placeholder has only the mark.
+    return messages.is_placeholder(content) or content.get(messages.PARTIAL) is True
+
+
+async def has_final_edit(run: JobRun) -> bool:
+    """Whether the message that shows progress has had its last edit. Another would hide that."""
+    stage, slot = (Stage.EDIT, 0) if run.job.placeholder else (Stage.PROGRESS, 1)
+    return await _find_post(run, send_event.event_txn_id(run, stage, slot)) is not None
+
+
+async def find_progress_message(run: JobRun) -> Sent | None:
+    """Return a direct chat's progress message, if the job has no record of one."""
+    if not run.job.plain or run.job.progress_event_id is not None:
+        return None
+    return await _find_post(run, send_event.event_txn_id(run, Stage.PROGRESS))
+
+
+async def _find_post(run: JobRun, txn_id: str) -> Sent | None:
+    """Search only after a restore. Raises `Undeliverable` if the homeserver is unavailable."""
+    if not await _is_near_restore(run):
+        return None
+    job, age_s = run.job, await run.lease.read_age_s() + CATCH_UP_MAX_S
+
+    async def search() -> Sent | Problem | None:
+        return await resend.find_sent(run.homeserver.client, job.ghost, job.room_id, txn_id, age_s)
+
+    return await send_event.retry_request(run, search, required=False)
+
+
+async def _is_near_restore(run: JobRun) -> bool:
+    return await run.lease.read_with(partial(restores.is_job_near_restore, run.job.job_id))
