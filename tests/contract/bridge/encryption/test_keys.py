@@ -412,3 +412,27 @@ async def test_a_request_that_was_answered_after_the_backup_gets_no_notice(stack
         )
     assert await stack.outcome(asked) == "answered_earlier"
     assert len(await alice.ciphertexts(room)) == 1
+
+
+async def test_a_reply_replaces_a_placeholder_from_after_the_backup(stack, alice):
+    async with stack.member("bob") as bob:
+        room, text = await alice.encrypted_room(bob), secret_text()
+        asked = await alice.say(room, f"slow 999 {text}", mention=[GHOST])
+        placeholder = await alice.sees(room, GHOST, PLACEHOLDER)
+        async with stack.down():
+            await stack.value("TRUNCATE bridge_room_keys CASCADE")
+            await stack.value("UPDATE bridge_storage SET storage_id = 'the original'")
+            await stack.value("ALTER TABLE bridge_delegations DISABLE TRIGGER USER")
+            await stack.value(  # the restored job has got its result at once
+                "UPDATE bridge_delegations SET placeholder = false, primary_event_id = NULL,"
+                " state = 'reply_pending', intended = 'delivered', reason = 'answered',"
+                " reply_pending_at = now(), result = $2 WHERE event_id = $1",
+                asked,
+                text,
+            )
+            await stack.value("ALTER TABLE bridge_delegations ENABLE TRIGGER USER")
+        edit = await alice.sees(room, GHOST, text)
+        assert edit["content"]["m.relates_to"] == {
+            "rel_type": "m.replace",
+            "event_id": placeholder["event_id"],
+        }
