@@ -49,8 +49,8 @@ POLL_JITTER: Final = 0.1  # shortens a delay by up to this fraction
 # How long after its mention a job waits for an agent that rejects our credentials.
 AUTH_BUDGET_S: Final = 3600.0
 # Time limit for a room that refuses events while others work. Homeserver outages do not count.
-CATCH_UP_MAX_S: Final = 86_400  # the highest `catch_up_age_max_s`
 DELIVERY_BUDGET_S: Final = 24 * 3600.0
+CATCH_UP_MAX_S: Final = 86_400  # the highest `catch_up_age_max_s`
 SEARCH_AFTER_S: Final = 12 * 3600.0  # unused; releases 0.1 and 0.2 export it
 LIMITED_MAX_S: Final = 3600.0  # cap on a homeserver's rate-limit delay
 ERROR_CODE_MAX_CHARS: Final = 64
