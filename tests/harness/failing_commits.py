@@ -17,7 +17,7 @@ CREATE TEMP TABLE IF NOT EXISTS orphans (
     id INTEGER PRIMARY KEY, parent REFERENCES orphans DEFERRABLE INITIALLY DEFERRED
 )"""
 SQLITE_TRIGGER = """
-CREATE TEMP TRIGGER refuse_{verb} AFTER {verb} ON {table} BEGIN
+CREATE TEMP TRIGGER refuse_{verb} AFTER {verb} ON {table} WHEN is_armed() BEGIN
     SELECT count_write();
     INSERT INTO orphans (parent) VALUES (-1);
 END"""
@@ -35,9 +35,11 @@ CREATE CONSTRAINT TRIGGER refuse AFTER INSERT OR UPDATE OR DELETE ON {table}
 @asynccontextmanager
 async def fail_sqlite_commits(writer, table):
     writes = []
+    is_armed = False
 
     def add_triggers(connection):
         connection.create_function("count_write", 0, lambda: writes.append(table))
+        connection.create_function("is_armed", 0, lambda: is_armed)
         connection.execute(ORPHANS)
         for verb in VERBS:
             connection.execute(SQLITE_TRIGGER.format(verb=verb, table=table))
@@ -48,6 +50,7 @@ async def fail_sqlite_commits(writer, table):
         connection.execute("DELETE FROM orphans")  # of requests in the same group commit
 
     await writer.submit(add_triggers)
+    is_armed = True  # only now, or a write in the same group commit would undo the triggers
     try:
         yield lambda: until_true(lambda: writes, WAIT_S, f"a write to {table}")
     finally:

@@ -9,6 +9,7 @@ import pytest
 from corral.cowboy import late
 from corral.cowboy.control_socket import RemoteError, ask
 from corral.cowboy.daemon import service
+from corral.cowboy.domain import Ack, State
 from corral.cowboy.engine import engine
 from corral.cowboy.runner.protocol import Finished, Late, Prepared, RunPhase, RunResult, RunState
 from tests.contract.kit import AGENT, CAT, TIMEOUT_S, House
@@ -32,9 +33,20 @@ class Cowboy:
 
     async def wait_until_idle(self):
         await self.house.until(lambda: self.engine.drained, "the source to start")
-        await self.engine.run_command(lambda: None)
-        await self.house.until(lambda: not self.engine.machine.turns.in_flight, "Redis' responses")
-        await self.engine.run_command(lambda: None)
+        await self.house.until_async(self._is_settled, "Redis' responses")
+
+    async def _is_settled(self):
+        """Whether Redis' response to every reply and acknowledgement is committed."""
+        unsettled = []
+
+        def collect_unsettled():
+            for turn in self.engine.machine.turns.open.values():
+                awaits_ack = turn.ack_attempts > 0 and turn.ack is not Ack.ACKED
+                if awaits_ack or turn.state is State.REPLYING:
+                    unsettled.append(turn)
+
+        await self.engine.run_command(collect_unsettled)
+        return not unsettled
 
     @asynccontextmanager
     async def fail_commit(self, table="turns"):
