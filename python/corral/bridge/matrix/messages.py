@@ -33,7 +33,8 @@ _FENCE_RESERVE_BYTES: Final = 2 * markdown.FENCE_LINE_MAX + 2
 _ROOM_PING: Final = re.compile(r"@(?=room\b)", re.IGNORECASE)
 
 PLACEHOLDER: Final = "Working on it …"
-_PLACEHOLDER: Final = re.compile(f"(?:.+: )?{PLACEHOLDER}")
+_HEADERS: Final = [rules.header.format(name=r"\S+") for rules in RULES_OF.values() if rules.header]
+_PLACEHOLDER: Final = re.compile(f"(?:(?:{'|'.join(_HEADERS)}) )?{PLACEHOLDER}")
 FAILED: Final = "The agent reports that it failed."
 CANCELED_BY: Final = "Canceled by"
 HOW_TO_ANSWER: Final = "(Reply to this message to answer.)"
@@ -186,6 +187,10 @@ class _Part(NamedTuple):
     html: str | None = None
 
 
+def format_placeholder(place: Place) -> str:
+    return f"{place.header} {PLACEHOLDER}".lstrip()
+
+
 def is_placeholder(content: Content) -> bool:
     """Whether the content is a placeholder, with or without the header of its origin."""
     return "m.new_content" not in content and bool(_PLACEHOLDER.fullmatch(str(content.get("body"))))
@@ -239,7 +244,7 @@ class RoomContents:
         return _notify(_edit_content(_Part(text, markdown.to_html(text)), primary, our_id), place)
 
     def placeholder(self, place: Place, *, our_id: str) -> Content:
-        return _m_notice(f"{place.header} {PLACEHOLDER}".lstrip(), our_id) | _reply_to(place)
+        return _m_notice(format_placeholder(place), our_id) | _reply_to(place)
 
     def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
         if kind == "question":

@@ -110,7 +110,7 @@ async def _locate_target(
         content = messages.standalone(content)  # only its author can edit the placeholder
     elif room_id != job.room_id and not await _has_related_event(run, ghost, room_id, content):
         content = messages.standalone(content)
-    placeholder = f"{reply_place(run).header} {messages.PLACEHOLDER}".lstrip()
+    placeholder = messages.format_placeholder(reply_place(run))
     if room.bridged and not optional and content.get("body") != placeholder:
         content = portals.adapt_content(
             content, job.thread_root if room_id == job.room_id else None

@@ -17,9 +17,12 @@ from corral.bridge.matrix.messages import (
     PARTS_MAX,
     SHORTENED,
     RoomContents,
+    is_placeholder,
+    locate_job,
     part_id,
     split,
 )
+from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import Artifact, Place
 
 PLACE = Place("!r", "$asked")
@@ -106,6 +109,14 @@ def test_contents_are_automated_and_mention_nobody() -> None:
         assert content[OUR_ID].startswith("i")
         assert content["msgtype"] in {"m.notice", "m.file", "m.image"}
         assert content["org.matrix.msc1767.automated"] is True
+
+
+@pytest.mark.parametrize("origin", RULES_OF)
+def test_a_reply_that_ends_like_a_placeholder_is_not_one(origin):
+    placeholder = SAY.placeholder(locate_job("!r", "$asked", None, origin, "build-2"), our_id="i")
+    assert is_placeholder(placeholder)
+    reply = placeholder["body"].replace("Working", "Status: Working")
+    assert not is_placeholder({"body": reply})
 
 
 def test_contents_are_deterministic() -> None:
