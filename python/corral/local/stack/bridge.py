@@ -316,9 +316,9 @@ class BridgeStack:
     async def _postgres_ready(self) -> bool:
         try:
             connection = await asyncpg.connect(self.postgres.dsn())
+            await connection.close()  # raises too, if the server has just died
         except (OSError, asyncpg.PostgresError):
             return False
-        await connection.close()
         return True
 
     async def __aenter__(self) -> Self:
