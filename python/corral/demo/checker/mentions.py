@@ -163,8 +163,18 @@ class Case:
         return None
 
     def session_ended(self, between: tuple[float, float]) -> bool:
-        """Whether the live session was killed between two times."""
-        return any(between[0] < at_ms < between[1] for at_ms in self.evidence.session_ends_ms)
+        """Whether the live session was killed between two times. A kill's time is rounded down."""
+        since_ms, until_ms = int(between[0]), between[1]
+        return any(since_ms <= at_ms < until_ms for at_ms in self.evidence.session_ends_ms)
+
+    def is_resumed(self, earlier: Effect, later: Effect) -> bool:
+        """Whether the later start is by another session, after a kill of the earlier one's.
+
+        A session's program gets SIGHUP a moment after the kill, and can start a turn meanwhile.
+        """
+        effects = self.evidence.effects
+        began_ms = min(effect.at_ms for effect in effects if effect.run == earlier.run)
+        return earlier.run != later.run and self.session_ended((began_ms, later.at_ms))
 
     def ended(self, asked: Mention) -> bool:
         return any(reply.final for reply in self.told[asked.event_id])
@@ -242,12 +252,15 @@ def _check_one_start(case: Case) -> Iterator[Violation]:
     for row in case.evidence.turns:
         if row.kind == "message" and row.message_id is not None:
             turns[row.message_id].append(row)
+    effects = sorted(case.evidence.effects, key=lambda effect: effect.at_ms)
     for name, rows in turns.items():
-        starts = sorted(at_ms for row in rows for at_ms in case.starts[row.turn_id])
+        turn_ids = [row.turn_id for row in rows]
+        starts = [effect for effect in effects if effect.ev == "start" and effect.turn in turn_ids]
         one_live = len(rows) == 1 and _is_live(rows[0])
-        again = [pair for pair in pairwise(starts) if not (one_live and case.session_ended(pair))]
+        again = [pair for pair in pairwise(starts) if not (one_live and case.is_resumed(*pair))]
         if again:
-            yield Violation("mention_started_twice", (name,), f"{len(again) + 1} starts")
+            text = f"{len(again) + 1} starts of {', '.join(turn_ids)}"
+            yield Violation("mention_started_twice", (name,), text)
 
 
 def _is_live(row: TurnRow) -> bool:

@@ -113,7 +113,7 @@ def _shown_by_message(evidence: WakeEvidence) -> dict[str, list[Shown]]:
 def _killed_between(evidence: WakeEvidence) -> int:
     """Count the messages that were shown both before and after a kill of TAMQ."""
     return sum(
-        any(shown[0].at_ms < at_ms < shown[-1].at_ms for at_ms in evidence.kills_ms)
+        any(shown[0].at_ms <= at_ms < shown[-1].at_ms for at_ms in evidence.kills_ms)
         for shown in _shown_by_message(evidence).values()
     )
 

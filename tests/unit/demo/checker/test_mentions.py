@@ -126,6 +126,11 @@ def begun_again_before(found: MentionEvidence) -> None:
     found.session_ends_ms = [1, 5001]
 
 
+def begun_again_by_the_same_session(found: MentionEvidence) -> None:
+    found.effects.append(Effect("start", turn_id(7), 7, 5000))
+    found.session_ends_ms = [4999]
+
+
 def the_program_too(found: MentionEvidence) -> None:
     """The session's end is no excuse for it."""
     started_twice(found)
@@ -187,6 +192,7 @@ def a_reply_to_nothing(found: MentionEvidence) -> None:
         (two_turns, {"mention_started_twice"}),
         (begun_again, {"mention_started_twice"}),
         (begun_again_before, {"mention_started_twice"}),
+        (begun_again_by_the_same_session, {"mention_started_twice"}),
         (the_program_too, {"mention_started_twice"}),
         (two_live_turns, {"mention_started_twice"}),
         (another_agent, {"mention_mixed_up"}),
@@ -213,10 +219,19 @@ def test_a_notice_is_terminal_but_no_reply() -> None:
     assert (report.summary.answered, report.summary.notices) == (7, 1)
 
 
-def test_after_a_killed_session_the_next_one_may_begin_again() -> None:
+@pytest.mark.parametrize(
+    ("start_ms", "kill_ms"),
+    [(1711, 4999), (1710.3, 1710), (1712, 1710)],
+    ids=["later", "in the start's millisecond", "before the hang-up reached the program"],
+)
+def test_after_a_killed_session_the_next_one_may_begin_again(start_ms, kill_ms) -> None:
     found = clean()
+    found.effects[-2:] = [
+        Effect("shown", turn_id(7), 7, 1710.1),
+        Effect("start", turn_id(7), 7, start_ms),
+    ]
     begun_again(found)
-    found.session_ends_ms = [4999]
+    found.session_ends_ms = [kill_ms]
     report = check_mentions(found)
     assert report.ok
     assert (report.summary.started_twice, report.summary.handed_on) == (0, 1)

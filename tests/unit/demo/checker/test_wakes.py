@@ -85,6 +85,10 @@ def test_a_clean_run_breaks_no_rule() -> None:
     assert rows["sessions that outlived them"] == "2 of 2"
 
 
+def test_a_kill_in_the_millisecond_of_the_first_display_counts():
+    assert check_wakes(replace(clean(), kills_ms=[20])).ok
+
+
 @pytest.mark.parametrize("name", sorted(SPOILS))
 def test_a_fault_is_found(name: str) -> None:
     spoil, rules = SPOILS[name]
