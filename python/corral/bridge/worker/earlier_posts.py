@@ -1,4 +1,4 @@
-"""Recognise what a job posted after a backup, and a restored ledger therefore does not know.
+"""Recognise a job's posts that the ledger does not know, because of a restore or a crash.
 
 The job's transaction ids stay the same, so a post that repeats one adds nothing to the room.
 """
@@ -37,22 +37,32 @@ async def has_final_edit(run: JobRun) -> bool:
 
 
 async def find_progress_message(run: JobRun) -> Sent | None:
-    """Return a direct chat's progress message, if the job has no record of one."""
-    if not run.job.plain or run.job.progress_event_id is not None:
-        return None
-    return await _find_post(run, send_event.event_txn_id(run, Stage.PROGRESS))
+    """Return a direct chat's progress message, if the job has no record of its event id."""
+    job, txn_id = run.job, send_event.event_txn_id(run, Stage.PROGRESS)
+    if job.progress_event_id == "":  # the post was attempted, and its outcome is unknown
+        clocks = await run.lease.read_clocks()
+        return await _search_room(run, txn_id, clocks.since_created_s, required=True)
+    if job.plain and job.progress_event_id is None:
+        return await _find_post(run, txn_id)
+    return None
 
 
 async def _find_post(run: JobRun, txn_id: str) -> Sent | None:
-    """Search only after a restore. Raises `Undeliverable` if the homeserver is unavailable."""
+    """Search only after a restore."""
     if not await _is_near_restore(run):
         return None
-    job, age_s = run.job, await run.lease.read_age_s() + CATCH_UP_MAX_S
+    age_s = await run.lease.read_age_s() + CATCH_UP_MAX_S
+    return await _search_room(run, txn_id, age_s, required=False)
+
+
+async def _search_room(run: JobRun, txn_id: str, age_s: float, *, required: bool) -> Sent | None:
+    """Raises `Undeliverable` if the homeserver is unavailable."""
+    job = run.job
 
     async def search() -> Sent | Problem | None:
         return await resend.find_sent(run.homeserver.client, job.ghost, job.room_id, txn_id, age_s)
 
-    return await send_event.retry_request(run, search, required=False)
+    return await send_event.retry_request(run, search, required=required)
 
 
 async def _is_near_restore(run: JobRun) -> bool:

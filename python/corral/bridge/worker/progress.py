@@ -14,11 +14,10 @@ from typing import Final
 from corral.bridge import crashpoints, wait_causes
 from corral.bridge.a2a import content
 from corral.bridge.ids import Stage
-from corral.bridge.matrix import resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.matrix.render_budget import run_renderer
-from corral.bridge.ports import Problem, Sent, TaskView
+from corral.bridge.ports import TaskView
 from corral.bridge.worker import controls, earlier_posts, endings, send_event
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.steps import SILENT, Silence, format_step, format_todo
@@ -169,21 +168,13 @@ async def _edit_message(run: JobRun, text: str) -> bool:
 
 async def close_message(run: JobRun) -> None:
     """After the result, edit any message that still claims work to name the outcome."""
-    job = run.job
-
-    async def search() -> Sent | Problem | None:
-        txn_id = send_event.event_txn_id(run, Stage.PROGRESS)
-        age_s = (await run.lease.read_clocks()).since_created_s
-        return await resend.find_sent(run.homeserver.client, job.ghost, job.room_id, txn_id, age_s)
-
     with contextlib.suppress(send_event.Undeliverable):
-        if job.progress_event_id == "" and (sent := await send_event.retry_request(run, search)):
-            await run.lease.record_progress_event(sent.event_id)
         if earlier := await earlier_posts.find_progress_message(run):
             await run.lease.record_progress_event(earlier.event_id)
         if run.job.progress_event_id or await endings.is_placeholder_left(run):
             txn_id = send_event.event_txn_id(run, Stage.PROGRESS, 1)
-            await _post_partial_edit(run, txn_id, endings.name_outcome(job.reason), required=True)
+            outcome = endings.name_outcome(run.job.reason)
+            await _post_partial_edit(run, txn_id, outcome, required=True)
 
 
 async def confirm_partial_edit(run: JobRun) -> None:
