@@ -6,11 +6,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from itertools import pairwise
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
 from corral.bridge.domain import Reason, State
-from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
+from corral.bridge.matrix.messages import PARTIAL, is_placeholder
 from corral.demo.checker.evidence import Effect, TurnRow, sha
 from corral.demo.checker.rules import TERMINAL, Report, Violation
 from corral.demo.checker.timings import Hop, Message
@@ -148,12 +149,12 @@ class Case:
         self.told: dict[str, list[Reply]] = defaultdict(list)
         for reply in evidence.told:
             self.told[reply.reply_to].append(reply)
-        self.starts: dict[str, list[float]] = defaultdict(list)
+        self.starts: dict[str, list[Effect]] = defaultdict(list)  # oldest first
         self.runs: dict[str, set[int]] = defaultdict(set)
-        for effect in evidence.effects:
+        for effect in sorted(evidence.effects, key=attrgetter("at_ms")):
             self.runs[effect.turn].add(effect.run)
             if effect.ev == "start":
-                self.starts[effect.turn].append(effect.at_ms)
+                self.starts[effect.turn].append(effect)
 
     def answer(self, asked: Mention) -> tuple[str, str] | None:
         """Return the digest and turn id in the agent's reply, or None if it did not reply."""
@@ -252,10 +253,9 @@ def _check_one_start(case: Case) -> Iterator[Violation]:
     for row in case.evidence.turns:
         if row.kind == "message" and row.message_id is not None:
             turns[row.message_id].append(row)
-    effects = sorted(case.evidence.effects, key=lambda effect: effect.at_ms)
     for name, rows in turns.items():
         turn_ids = [row.turn_id for row in rows]
-        starts = [effect for effect in effects if effect.ev == "start" and effect.turn in turn_ids]
+        starts = [start for turn_id in turn_ids for start in case.starts[turn_id]]
         one_live = len(rows) == 1 and _is_live(rows[0])
         again = [pair for pair in pairwise(starts) if not (one_live and case.is_resumed(*pair))]
         if again:
@@ -281,7 +281,7 @@ def _check_order(case: Case) -> Iterator[Violation]:
     for asked in sorted(case.evidence.asked, key=lambda mention: mention.place):
         answer = case.answer(asked)
         if answer is not None and case.starts[answer[1]]:
-            first_ms = min(case.starts[answer[1]])
+            first_ms = case.starts[answer[1]][0].at_ms
             rooms[asked.room_id, asked.agent].append((asked, first_ms))
     for begun in rooms.values():
         for (_, before), (asked, after) in pairwise(begun):
@@ -350,6 +350,11 @@ RULES: Final = (
 # ---- collecting evidence
 
 
+def is_final(event: Mapping[str, Any]) -> bool:
+    """Whether the event is neither a placeholder nor partial output."""
+    return not is_placeholder(event["content"]) and PARTIAL not in event["content"]
+
+
 def collect_replies(events: Sequence[Mapping[str, Any]], ghosts: Mapping[str, str]) -> list[Reply]:
     """Collect the ghosts' replies, with edits applied. `ghosts` maps agents to user ids."""
     kind = [event for event in events if event["type"] == ROOM_KIND]
@@ -372,22 +377,21 @@ def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Reply
         if not reply_to or relation.get("rel_type") == "m.replace" or PARTIAL in event["content"]:
             continue
         last = edits.get(event["event_id"], event)
-        text = shown(last)
         yield Reply(
             agent=agent,
             reply_to=reply_to,
             room_id=event.get("room_id", ""),
-            text=text,
+            text=shown(last),
             at_ms=last["origin_server_ts"],
-            final=text != PLACEHOLDER and PARTIAL not in last["content"],
+            final=is_final(last),
         )
 
 
 def collect_scheduled(events: Sequence[Mapping[str, Any]]) -> list[str]:
     """Collect the replies and notices of scheduled runs. An edit replaces only a placeholder."""
     messages = [event for event in events if event["type"] == ROOM_KIND]
-    texts = [shown(event) for event in messages if PARTIAL not in event["content"]]
-    return [text for text in texts if SCHEDULED.match(text) and not text.endswith("…")]
+    texts = [shown(event) for event in messages if is_final(event)]
+    return [text for text in texts if SCHEDULED.match(text)]
 
 
 def collect_late(events: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -435,7 +439,7 @@ def hops(evidence: MentionEvidence) -> list[Hop]:
             continue
         way = "room, live session" if asked.agent == LIVE else "room"
         turn, reply = answer[1], case.told[asked.event_id][0]
-        start_ms, end_ms = case.starts[turn][0], ends[turn]
+        start_ms, end_ms = case.starts[turn][0].at_ms, ends[turn]
         for name, ms in (
             ("mention to inbox", entered[turn] - asked.at_ms),
             ("inbox to agent start", start_ms - entered[turn]),

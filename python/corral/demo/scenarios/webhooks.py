@@ -11,9 +11,9 @@ import aiohttp
 
 from corral.bridge import ids
 from corral.bridge.ids import Stage
-from corral.bridge.matrix.messages import OUR_ID, PARTIAL, PLACEHOLDER
+from corral.bridge.matrix.messages import OUR_ID
 from corral.bridge.webhooks.deliveries import load_hook
-from corral.demo.checker.mentions import Delivery
+from corral.demo.checker.mentions import Delivery, is_final
 from corral.demo.plan import SECRET_WORD
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
@@ -61,11 +61,7 @@ class Sender:
 
     def collect(self, events: Sequence[Mapping[str, Any]]) -> list[Delivery]:
         """Return each delivery with the final texts that the room has for it."""
-        finals = [
-            event
-            for event in events
-            if PARTIAL not in event["content"] and not shown(event).endswith(PLACEHOLDER)
-        ]
+        finals = [event for event in events if is_final(event)]
         deliveries = []
         for job_id, prompt in self._prompts.items():
             ours = {
