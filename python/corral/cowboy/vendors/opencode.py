@@ -19,6 +19,10 @@ class Opencode(Vendor):
     project_files = ("opencode.json", "opencode.jsonc")
     mode_freedom: ClassVar = {"plan": 0, "build": 1}
 
+    def __init__(self, name: str = "", version: str = "") -> None:
+        super().__init__(name, version)
+        self.writes_after_response = self.version is not None and self.version < (1, 19)
+
     def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
         is_bash = tool_call.get("kind") == "execute"  # an MCP tool's kind is `other`
         return ("description",) if self.name.lower() == self.program and is_bash else ()

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, Literal
 
+from corral.core.clock import mono_s
 from corral.core.wire import chats
 from corral.cowboy.runner.acp.errors import AgentError, is_known_cause
 from corral.cowboy.runner.acp.output.transcript import Transcript
@@ -13,6 +14,9 @@ from corral.cowboy.runner.acp.questions.approvals import Permission, find_plan
 from corral.cowboy.runner.acp.questions.open_questions import Question
 from corral.cowboy.runner.protocol import PrepareRequest
 from corral.cowboy.shapes import read_text
+
+TRAILING_QUIET_S = 0.5
+TRAILING_MAX_S = 3.0
 
 _OUTPUTS = ("agent_message_chunk", "agent_thought_chunk", "tool_call", "tool_call_update", "plan")
 
@@ -113,6 +117,15 @@ class Prompt:
         self.updates += 1
         if update.get("sessionUpdate") in _OUTPUTS:
             self.outputs += 1
+
+    async def wait_for_trailing_text(self) -> None:
+        """After a premature response, wait until the agent has answered and fallen silent."""
+        deadline_s = mono_s() + TRAILING_MAX_S
+        while mono_s() < deadline_s and not self.is_cancelled:
+            updates = self.updates
+            await asyncio.sleep(TRAILING_QUIET_S)
+            if self.updates == updates and self.transcript.has_answer:
+                return
 
     def complete_chat(self, request: PrepareRequest) -> PrepareRequest:
         """Give an answer this prompt's chat if it names none. It inherits no admin's rank."""

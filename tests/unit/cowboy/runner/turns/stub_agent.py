@@ -25,6 +25,7 @@ Any other line is echoed.
 
 With the argument `claude-agent-acp`, it keeps its prompts where Claude does, and `show history` has
 them. A session that is reopened is then in the mode `yolo`. Its terminal program is a shell.
+A second argument is the version that it reports.
 """
 
 import atexit
@@ -183,7 +184,7 @@ def handle(request):
                 id=request["id"],
                 result={
                     "protocolVersion": 1,
-                    "agentInfo": {"name": name},
+                    "agentInfo": {"name": name, "version": "".join(sys.argv[2:3])},
                     "agentCapabilities": capabilities,
                     "_meta": {"steering": {"supported": True}},
                 },

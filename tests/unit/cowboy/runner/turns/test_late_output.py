@@ -6,10 +6,11 @@ from pathlib import Path
 
 from corral.core.clock import mono_s
 from corral.cowboy.late import RateLimit
-from corral.cowboy.runner.acp import pool
+from corral.cowboy.runner.acp import pool, prompt
 from corral.cowboy.runner.acp.output import late_output
 from corral.cowboy.runner.protocol import Forget, Late
 from corral.local.servers.wait import until_true
+from tests.unit.cowboy.runner.turns.conftest import STUB
 from tests.unit.cowboy.runner.world import WAIT_S
 
 START_COMMAND = "sh sleep 600 >/dev/null 2>&1 & echo $!"
@@ -76,3 +77,16 @@ def test_the_rate_limit_counts_the_last_hour():
     rate.record(600)
     assert [rate.delay_s(now_s) for now_s in (600, 3599, 3600)] == [3000, 1, 0]
     assert [rate.is_expired(now_s) for now_s in (4199, 4200)] == [False, True]
+
+
+async def test_text_that_an_old_opencode_writes_after_its_response_is_the_reply(
+    runner, monkeypatch
+):
+    monkeypatch.setattr(prompt, "TRAILING_QUIET_S", 0.01)
+    monkeypatch.setattr(prompt, "TRAILING_MAX_S", WAIT_S)
+    await runner.start(command=[*STUB, "OpenCode", "1.17.0"])
+    runner.resume_agent()
+    assert await runner.say("end\nsh sleep 0.2; echo the answer") == "the answer"
+
+    monkeypatch.setattr(prompt, "TRAILING_MAX_S", 0.05)
+    assert await runner.say("end") == "Done."

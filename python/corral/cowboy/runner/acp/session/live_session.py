@@ -94,7 +94,10 @@ class Session:
             prompt.transcript.remove_ending(hidden)
             cause = connection.describe_error("session/prompt", hidden)
             raise AgentError(RunOutcome.AGENT_ERROR, cause, hidden)
-        return str(response.get("stopReason"))
+        stop_reason = str(response.get("stopReason"))
+        if stop_reason == "end_turn" and connection.vendor.writes_after_response:
+            await prompt.wait_for_trailing_text()
+        return stop_reason
 
     def add_usage(self, update: dict[str, Any]) -> None:
         usage.add_usage(self.settings.usage, update, resets=self._connection.vendor.resets_cost)
