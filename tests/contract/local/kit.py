@@ -5,8 +5,10 @@ import json
 import os
 import pty
 import signal
+import socket
 import subprocess
 import sys
+import weakref
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +17,7 @@ from urllib.parse import quote
 from corral.bridge.matrix.messages import PARTIAL
 from corral.local.say import ROOM_ALIAS, label
 from corral.local.servers.matrix_client import Person, replies_to, shown
+from corral.local.servers.ports import BLOCKS, LOOPBACK
 from corral.local.servers.wait import until, until_async
 from corral.local.stack.bridge import PERSON
 from corral.local.stack.topology import base_environment
@@ -70,7 +73,21 @@ class Shell:
         parents = (Path(self.env["XDG_STATE_HOME"]), self.folder / ".corral")
         return [file for parent in parents for file in find_paths(parent, pattern)]
 
+    def reserve_ports(self):
+        """Keep other tests from taking a stopped deployment's ports, as long as this shell exists.
+
+        `corral up` reserves them only during its first start.
+        """
+        for path in find_paths(self.folder, "facts.json"):
+            with suppress(OSError, ValueError, KeyError):
+                port = json.loads(path.read_text())["bridge_port"]
+                holder = socket.socket()
+                weakref.finalize(self, holder.close)
+                holder.bind((LOOPBACK, port - (port - BLOCKS.start) % BLOCKS.step))
+
     def start(self, *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=None):
+        if "up" in words:
+            self.reserve_ports()
         return subprocess.Popen(
             [*self.program, *words], cwd=self.folder, env=self.env,
             stdin=stdin or subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True,
@@ -106,6 +123,7 @@ class Shell:
 
             try:
                 until(ready, WAIT_S, "corral up")
+                self.reserve_ports()
                 yield process
             finally:
                 process.terminate()
@@ -125,6 +143,7 @@ class Shell:
             with suppress(ProcessLookupError):
                 process.terminate()
             await process.wait()
+            self.reserve_ports()
             os.close(inner)
             os.close(outer)
 

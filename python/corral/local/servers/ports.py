@@ -1,7 +1,7 @@
 """Loopback ports that stay free while a killed server restarts.
 
 Ports come in blocks from below the kernel's ephemeral range. A process reserves a block by holding
-its first port, so concurrent deployments never collide.
+its first port, so concurrent first starts never collide. A stopped deployment's ports are free.
 """
 
 import contextlib
@@ -49,7 +49,7 @@ async def wait_until_free(port: int, name: str) -> None:
 
 
 def free_port() -> int:
-    """Return an unused port, reserved until this process exits.
+    """Return an unused port, reserved until this process exits or replaces its program.
 
     For one thread at a time. Raises UnavailableError when none is left.
     """
