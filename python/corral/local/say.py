@@ -26,8 +26,8 @@ from corral.bridge.matrix.messages import (
     CONTINUED,
     NOTICES,
     PARTIAL,
+    PLACEHOLDER,
     SEPARATE,
-    is_placeholder,
     is_question,
 )
 from corral.core import files
@@ -89,10 +89,9 @@ class Conversation:
             body = shown(event)
             is_file = event["content"].get("msgtype") in FILE_TYPES
             is_progress = label(event) == "thread" or PARTIAL in event["content"]
-            is_pending = is_placeholder(event["content"])
-            is_final = not (is_progress or is_pending or is_question(event))
+            is_final = not (is_progress or body == PLACEHOLDER or is_question(event))
             self.output.add("attachment" if is_file else label(event), body, is_final=is_final)
-            if is_pending:
+            if body == PLACEHOLDER:
                 if self.cancel:
                     await self.person.react(self.room_id, event["event_id"], "\N{CROSS MARK}")
             elif is_question(event):
