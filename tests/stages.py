@@ -37,6 +37,7 @@ class Stage:
     floor: bool = False  # with the oldest supported dependencies
     by_file: bool = False  # each file stays on one worker, which starts its servers once
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
+    cores_per_worker: int = 1
     folders: tuple[str, ...] = ()  # in tests/; by default the one named by the title
     parts: tuple[str, ...] = ()  # folders with a pytest process of their own, in place of workers
 
@@ -73,7 +74,9 @@ STAGES = (
     Stage("unit", 900, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200),
     Stage("crash", 5400, spare_workers=1),
-    Stage("vm", 7200, by_file=True),
+    # A worker runs two guests at once. An emulated guest that shares its core may never finish
+    # booting, because systemd times out its services and starts them again.
+    Stage("vm", 7200, by_file=True, cores_per_worker=2),
     Stage("contract", 7200, spare_workers=1),
     Stage("contract", 2400, floor=True, folders=OLDEST_CONTRACT),
 )
@@ -167,7 +170,7 @@ def divide_stage(stage: Stage, selection: Selection) -> list[list[str]]:
     if not selection.parallel:
         return [tests]
     if not stage.parts:
-        workers = suites.cores() + stage.spare_workers
+        workers = max(1, suites.cores() // stage.cores_per_worker) + stage.spare_workers
         mode = "loadfile" if stage.by_file else "worksteal"
         return [[f"-n{workers}", f"--dist={mode}", "--no-loadscope-reorder", *tests]]
     parts = [f"tests/{part}" for part in stage.parts]

@@ -160,3 +160,11 @@ def test_a_fault_in_one_part_counts_once(tmp_path, fault):
     done = run_stage(tmp_path, "def test_pass(): pass", 200, parts=("lint/part",))
     assert done.stdout.endswith("\n1 passed, 1 failed, 0 skipped\n"), done.stdout + done.stderr
     assert done.returncode == 1
+
+
+@pytest.mark.parametrize(("cores", "workers"), [(1, 1), (2, 1), (4, 2)])
+def test_the_vm_stage_leaves_each_worker_two_cores_for_its_guests(monkeypatch, cores, workers):
+    monkeypatch.setattr(suites, "cores", lambda: cores)
+    selection = stages.parse(["vm"])
+    [arguments] = stages.divide_stage(selection.stages[0], selection)
+    assert f"-n{workers}" in arguments
