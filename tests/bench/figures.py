@@ -1,13 +1,14 @@
-"""Shared benchmark measurements: backlog throughput, disk speed and percentiles."""
+"""Shared benchmark measurements: rounds, backlog throughput, disk speed and percentiles."""
 
 import os
 import sqlite3
 import statistics
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Self
 
 from tests.bench.inbound.contenders import Contender
 from tests.bench.stand import CHANNELS, Stand, milliseconds, usage
@@ -16,6 +17,32 @@ RUN_TIMEOUT_S = 180
 WARM_UP_SHARE = 10  # the first tenth of the answers is not counted
 DISK_PROBE_S = 0.5
 SQL = Path(__file__).with_name("disk.sql")
+SPREAD_MAX = 0.2  # from the lowest round to the highest, as a share of the figure
+
+
+class Figure(float):
+    """A result that keeps the value of each round, so that the report can tell if they disagree."""
+
+    rounds: tuple[float, ...]
+
+    def __new__(cls, value: float, rounds: Iterable[float]) -> Self:
+        figure = super().__new__(cls, value)
+        figure.rounds = tuple(rounds)
+        return figure
+
+    def disagrees(self, limit: float | None = None) -> bool:
+        """Whether the rounds spread too far, or lie on both sides of the limit."""
+        lowest = min(self.rounds)
+        highest = max(self.rounds)
+        if limit is not None and lowest < limit < highest:
+            return True
+        return highest - lowest > SPREAD_MAX * abs(self)
+
+
+def take_median(rounds: Iterable[float]) -> Figure:
+    """Return the median of one value per round. Arithmetic on the result drops the rounds."""
+    values = list(rounds)
+    return Figure(statistics.median(values), values)
 
 
 @dataclass(frozen=True)

@@ -1,9 +1,16 @@
-"""Print a benchmark's results and compare them with their goals and limits."""
+"""Print a benchmark's results and compare them with their goals and limits.
+
+A figure from `figures.take_median` is reported with its range if its rounds disagree. `--check`
+judges it by its median all the same, and says that the verdict is not proven.
+"""
 
 import argparse
 import json
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any
+
+from tests.bench.figures import Figure
 
 MIB = 1024 * 1024
 
@@ -46,19 +53,56 @@ def judged(figures: Mapping[str, Any], bounds: Bounds) -> dict[str, dict[str, An
             found[name] = {
                 "value": value, "goal": goal, "bound": bound, "reached": reached, "kept": kept,
             }  # fmt: skip
+            if isinstance(value, Figure):
+                found[name]["rounds"] = value.rounds
+                found[name]["rounds_disagree"] = value.disagrees(bound)
     return found
+
+
+def describe_doubt(value: float, limit: float | None = None) -> str:
+    """Return why the rounds do not prove this figure, or an empty string."""
+    if not isinstance(value, Figure):
+        return ""
+    if len(value.rounds) == 1:
+        return "only one round"
+    if value.disagrees(limit):
+        return f"rounds disagree: {min(value.rounds):,.2f} to {max(value.rounds):,.2f}"
+    return ""
+
+
+def note_doubt(value: float, limit: float | None = None) -> str:
+    """Return the same as a suffix for the printed figure."""
+    doubt = describe_doubt(value, limit)
+    return f" ({doubt})" if doubt else ""
 
 
 def finish(
     asked: argparse.Namespace, figures: dict[str, Any], show: Callable[[Mapping[str, Any]], None]
 ) -> int:
-    """Prints the judged figures as `asked` for; the exit status."""
+    """Print the judged figures and return the exit status.
+
+    `figures["left_to_full_run"]` may name what `--quick` did not measure.
+    """
     if asked.json:
         print(json.dumps(figures, indent=2))
     else:
         show(figures)
+        if "left_to_full_run" in figures:
+            print(f"\nLeft to the full run: {', '.join(figures['left_to_full_run'])}.")
+    if not asked.check:
+        return 0
+    _warn_of_unproven(figures["bounds"])
     missed = any(not bound["kept"] for bound in figures["bounds"].values())
-    return 1 if asked.check and missed else 0
+    return 1 if missed else 0
+
+
+def _warn_of_unproven(bounds: Mapping[str, Mapping[str, Any]]) -> None:
+    sys.stdout.flush()  # so that the warnings follow the table in a shared pipe
+    for name, one in bounds.items():
+        doubt = describe_doubt(one["value"], one["bound"])
+        if doubt and one["bound"] is not None:
+            verdict = "pass" if one["kept"] else "failure"
+            print(f'check: the {verdict} of "{name}" is not proven ({doubt})', file=sys.stderr)
 
 
 def show_disk(figures: Mapping[str, Any]) -> None:
@@ -96,7 +140,8 @@ def show_bounds(bounds: Mapping[str, Mapping[str, Any]]) -> None:
     for name, one in bounds.items():
         word = "" if one["reached"] else "  short of the goal" if one["kept"] else "  MISSED"
         bound = "" if one["bound"] is None else f"{one['bound']:.2f}"
-        print(f"{name:<28}{one['value']:>8.2f}{one['goal']:>7.2f}{bound:>7}{word}")
+        note = note_doubt(one["value"], one["bound"])
+        print(f"{name:<28}{one['value']:>8.2f}{one['goal']:>7.2f}{bound:>7}{word}{note}")
 
 
 def _show_rest(figures: Mapping[str, Any]) -> None:
