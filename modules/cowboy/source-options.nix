@@ -107,8 +107,8 @@ let
           '';
         };
         preset = setting (types.enum (lib.attrNames presets)) "claude" ''
-          Sets `kind`, `command`, `environment`, `mode`, `linked_files` and `shared_memory` for a
-          known ACP agent. Add the agent's package to `path`.
+          Sets `kind`, `command`, `environment`, `mode`, `linked_files`, `shared_memory` and longer
+          timeouts for a known ACP agent. Add the agent's package to `path`.
         '';
       };
   };

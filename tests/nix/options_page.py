@@ -78,7 +78,11 @@ def _has_default(option):
     return option["default"] not in (None, "null", "{ }", "[ ]")
 
 
-def _describe_own(option, service):
+def _has_parts(option, listed):
+    return any(other["name"].startswith(f"{option['name']}.") for other in listed)
+
+
+def _describe_own(option, listed, service):
     name = option["name"].removeprefix(f"{service}.")
     text = f"- `{name}`{' (read-only)' if option['readOnly'] else ''}: "
     text += " ".join(option["description"].split())
@@ -87,7 +91,9 @@ def _describe_own(option, service):
     if _has_default(option):
         text += f" Default: {_quote(option['default'])}."
     elif option["example"] and not choices and "path" not in option["type"]:
-        text += f" Example: {_quote(option['example'])}."
+        # The example of an option with parts would repeat the entries that follow it.
+        if not _has_parts(option, listed):
+            text += f" Example: {_quote(option['example'])}."
     return f"{text}\n"
 
 
@@ -108,7 +114,7 @@ def _link_settings(parent, listed, service):
 
 def _render_service(service, listed):
     entries = {
-        option["name"]: _describe_own(option, service)
+        option["name"]: _describe_own(option, listed, service)
         for option in listed
         if not is_setting(option)
     }
