@@ -78,8 +78,11 @@ def _has_default(option):
     return option["default"] not in (None, "null", "{ }", "[ ]")
 
 
-def _has_parts(option, listed):
-    return any(other["name"].startswith(f"{option['name']}.") for other in listed)
+def _needs_example(option, listed):
+    if not option["example"] or "path" in option["type"]:
+        return False
+    # The example of an option with parts would repeat the entries that follow it.
+    return not any(other["name"].startswith(f"{option['name']}.") for other in listed)
 
 
 def _describe_own(option, listed, service):
@@ -90,10 +93,8 @@ def _describe_own(option, listed, service):
         text += f" One of {choices[1]}."
     if _has_default(option):
         text += f" Default: {_quote(option['default'])}."
-    elif option["example"] and not choices and "path" not in option["type"]:
-        # The example of an option with parts would repeat the entries that follow it.
-        if not _has_parts(option, listed):
-            text += f" Example: {_quote(option['example'])}."
+    elif not choices and _needs_example(option, listed):
+        text += f" Example: {_quote(option['example'])}."
     return f"{text}\n"
 
 
