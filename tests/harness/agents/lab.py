@@ -26,7 +26,7 @@ PACKAGES = {
     "claude": "@anthropic-ai/claude-code@2.1.358",
     "gemini": "@google/gemini-cli@0.72.0",
     "opencode": "opencode-ai@1.19.5",
-    "codex-acp": "@agentclientprotocol/codex-acp@2.13.0",
+    "codex-acp": "@agentclientprotocol/codex-acp@2.14.1",
     "claude-agent-acp": "@agentclientprotocol/claude-agent-acp@0.117.1",
 }
 NODE_VERSION = "22.22.3"

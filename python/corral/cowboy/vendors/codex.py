@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
@@ -34,6 +35,8 @@ from corral.cowboy.vendors.session_files import (
 NAME: Final = "@agentclientprotocol/codex-acp"
 _HOME: Final = ("CODEX_HOME", ".codex")
 _ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
+_QUOTA_CODE: Final = "-32003 "  # since adapter 2.14, which sends no `codexErrorInfo` with it
+_DIFF_MAX_BYTES: Final = 1024 * 1024  # the adapter leaves out a larger one
 _OUTSIDE_SANDBOX: Final = "It runs outside Codex's sandbox."
 _MAYBE_OUTSIDE_SANDBOX: Final = "It may run outside Codex's sandbox."
 _SESSIONS: Final = "sessions/*/*/*"
@@ -290,6 +293,8 @@ class Codex(Vendor):
         sources = [path for path in locations if path not in diffs]
         targets = [path for path in diffs if path not in locations]
         is_marked = all("kind" in as_object(diff.get("_meta")) for diff in diffs.values())
+        if is_marked and not targets:
+            return _pair_neighbours(locations, list_diffs(tool_call))
         if is_marked and len(sources) == len(targets):
             return dict(zip(sources, targets, strict=True))
         return {}
@@ -297,9 +302,32 @@ class Codex(Vendor):
     def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
         if data.get("reason") == "thread_active_writer" or "has an active writer" in text:
             return Failure.SESSION_IN_USE
-        if data.get("codexErrorInfo") != "usageLimitExceeded":
+        is_over_quota = text.startswith(_QUOTA_CODE)
+        if not is_over_quota and data.get("codexErrorInfo") != "usageLimitExceeded":
             return None
         return Failure.CREDIT if "Quota exceeded" in text else Failure.LIMIT
+
+
+def _pair_neighbours(locations: list[str], diffs: list[dict[str, Any]]) -> dict[str, str]:
+    """Since adapter 2.14, a move's new path follows its old one in the locations."""
+    kinds: dict[str, object] = {}
+    for diff in diffs:
+        kind = as_object(diff.get("_meta")).get("kind")
+        if kinds.setdefault(diff["path"], kind) != kind:
+            return {}  # a path with two changes is listed once, so a neighbour may be unrelated
+    moves = {}
+    for source, target in pairwise(locations):
+        is_pair = source not in kinds and kinds.get(target) == "update"
+        if is_pair and not _may_be_two_changes(source, target):
+            moves[source] = target
+    return moves
+
+
+def _may_be_two_changes(source: str, target: str) -> bool:
+    """Whether `source` may lack a diff for its size, and `target` be edited in place."""
+    with contextlib.suppress(OSError, ValueError):
+        return Path(source).stat().st_size > _DIFF_MAX_BYTES and Path(target).exists()
+    return False
 
 
 def _read_prompt(entry: Mapping[str, Any]) -> str:

@@ -29,14 +29,15 @@ def list_files(call, cwd):
     return tool_calls.describe(call, cwd)[0].partition("\n\n")[0].splitlines()
 
 
-def test_a_patch_by_codex_names_every_file_before_a_long_diff(cwd):
+@pytest.mark.parametrize("names", ["new a b c", "new a moved b c"], ids=["2.13", "2.14"])
+def test_a_patch_by_codex_names_every_file_before_a_long_diff(cwd, names):
     diffs = [
         diff(cwd / "new", None, "a line of some length\n" * 400, "add"),
         diff(cwd / "moved", "one\ntwo\n", "one\n2\n", "update"),
         diff(cwd / "b", None, "y\n", "add"),
         diff(cwd / "c", "one\ntwo\n", "", "delete"),
     ]
-    call = edit(diffs, [cwd / name for name in ("new", "a", "b", "c")])
+    call = edit(diffs, [cwd / name for name in names.split()])
     assert list_files(call, cwd) == [
         "- **would delete** `c` (-2)",
         "- **would overwrite** `b` (+1)",
@@ -46,6 +47,20 @@ def test_a_patch_by_codex_names_every_file_before_a_long_diff(cwd):
     text, (whole,) = tool_calls.describe(call, cwd)
     assert "\n-two\n+2\n" in text
     assert whole.body.count(b"+a line") == 400
+
+
+def test_codex_moves_a_file_over_the_next_one_only_if_nothing_else_explains_the_call(cwd):
+    change = diff(cwd / "b", "one\n", "1\n", "update")
+    call = edit([change], [cwd / "a", cwd / "b"])
+    assert list_files(call, cwd) == ["- **would overwrite** `b` by **moving** `a` (+1 -1)"]
+
+    # The file `a` replaces `c`, which is listed only once.
+    replacing = [diff(cwd / "c", "x", "", "delete"), diff(cwd / "c", "x", "y", "update"), change]
+    assert "mov" not in str(list_files(edit(replacing, [cwd / name for name in "cab"]), cwd))
+
+    # The deletion of so large a file has no diff.
+    (cwd / "a").write_bytes(bytes(2**20 + 1))
+    assert list_files(call, cwd) == ["- **would change** `b` (+1 -1)", "- **would change** `a`"]
 
 
 def test_a_patch_by_opencode_is_shown_once(cwd):
