@@ -13,6 +13,7 @@ RESET_WAIT_MAX: Final = timedelta(hours=6)
 AFTER_RESET: Final = timedelta(seconds=30)  # the provider's clock may be behind ours
 AFTER_KILL: Final = timedelta(seconds=30)  # time to read the notice, and to say stop
 LATE_MAX: Final = timedelta(hours=1)
+SAME_LIMIT_MS: Final = 120_000  # reset times that are closer belong to the same usage limit
 
 _KILLS: Final = ("interrupted", "exit_nonzero")
 

@@ -4,7 +4,7 @@
 -- name: obstacles
 -- A common table expression: what speaks against continuing each job of `failed`, if anything.
 -- It has `job_id`, `resets_at_ms` and `is_due`. $1: the commands that leave a conversation's session.
--- $2: the reasons of jobs that were no request.
+-- $2: the reasons of jobs that were no request. $3: `SAME_LIMIT_MS`.
 obstacles AS (
     SELECT d.job_id, CASE
         WHEN d.retried_by IS NOT NULL THEN 'retried'
@@ -20,7 +20,7 @@ obstacles AS (
                           -- A message that still waits may yet fail at the same limit.
                           WHEN l.reason IS NULL THEN failed.resets_at_ms > 0 AND NOT failed.is_due
                           ELSE l.failed_early AND failed.resets_at_ms > 0
-                               AND abs(coalesce(l.resets_at_ms, 0) - failed.resets_at_ms) < 120000
+                               AND abs(coalesce(l.resets_at_ms, 0) - failed.resets_at_ms) < $3
                           END) AS overtakes
                  FROM bridge_delegations AS l
                 WHERE l.seq > d.seq AND l.ghost = d.ghost AND l.origin <> 'late'
@@ -30,8 +30,8 @@ obstacles AS (
 )
 
 -- name: one_job
--- The job $3, which is failing now, at a limit that ends at $4 or with 0 at none.
-failed AS (SELECT $3::text AS job_id, $4::bigint AS resets_at_ms, false AS is_due)
+-- The job $4, which is failing now, at a limit that ends at $5 or with 0 at none.
+failed AS (SELECT $4::text AS job_id, $5::bigint AS resets_at_ms, false AS is_due)
 
 -- name: read_obstacle
 SELECT obstacle FROM obstacles;
@@ -44,15 +44,16 @@ failed AS (
 )
 
 -- name: list_obsolete
--- The continuations that must not run. $3: how late one may be.
+-- The continuations that must not run. $4: how late one may be.
 SELECT s.*, coalesce(obstacle, 'late') AS obstacle
   FROM bridge_schedules AS s JOIN obstacles ON job_id = retry_job
  WHERE is_automatic AND state <> 'ended'
-   AND (obstacle IS NOT NULL OR next_at < statement_timestamp() - $3::interval)
+   AND (obstacle IS NOT NULL OR next_at < statement_timestamp() - $4::interval)
    FOR UPDATE OF s;
 
 -- name: join
 -- Add the job $1 to its sender's continuation after the same limit, if it did no work itself.
+-- $2: `SAME_LIMIT_MS`.
 UPDATE bridge_schedules AS s SET retry_with = s.retry_with || d.job_id, generation = s.generation + 1
   FROM bridge_delegations AS d, bridge_delegations AS head
  WHERE d.job_id = $1 AND d.continue_at IS NOT NULL AND d.retried_by IS NULL
@@ -61,7 +62,7 @@ UPDATE bridge_schedules AS s SET retry_with = s.retry_with || d.job_id, generati
    AND head.job_id = s.retry_job AND head.retried_by IS NULL AND NOT (d.separate OR head.separate)
    AND (head.sender, head.ghost, coalesce(head.context_key, head.room_id))
        = (d.sender, d.ghost, coalesce(d.context_key, d.room_id))
-   AND head.resets_at_ms > 0 AND abs(d.resets_at_ms - head.resets_at_ms) < 120000
+   AND head.resets_at_ms > 0 AND abs(d.resets_at_ms - head.resets_at_ms) < $2
 RETURNING true;
 
 -- name: read_failed

@@ -3,7 +3,7 @@
 from datetime import datetime
 from typing import Final
 
-from corral.bridge.chat.continuation_rules import LATE_MAX
+from corral.bridge.chat.continuation_rules import LATE_MAX, SAME_LIMIT_MS
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention
@@ -43,7 +43,7 @@ _BECAUSE: Final = {
 async def has_obstacle(job_id: str, resets_at_ms: int, connection: Connection) -> bool:
     """Whether anything in the ledger speaks against continuing a job that is failing now."""
     obstacle = await connection.fetchval(
-        _READ_OBSTACLE, _MOVING, _NO_REQUESTS, job_id, resets_at_ms
+        _READ_OBSTACLE, _MOVING, _NO_REQUESTS, SAME_LIMIT_MS, job_id, resets_at_ms
     )
     return obstacle is not None
 
@@ -52,7 +52,7 @@ async def store_continuation(job_id: str, time_zone: str, connection: Connection
     """Call this in the transaction that ends the job."""
     row = await connection.fetchrow(SQL["read_failed"], job_id)
     # A job that did no work may join its sender's continuation after the same usage limit.
-    if row is None or await connection.fetchval(SQL["join"], job_id):
+    if row is None or await connection.fetchval(SQL["join"], job_id, SAME_LIMIT_MS):
         return
     place = dict(row)
     due_at: datetime = place.pop("continue_at")
@@ -64,7 +64,7 @@ async def store_continuation(job_id: str, time_zone: str, connection: Connection
 
 async def cancel_obsolete(connection: Connection) -> bool:
     """End the continuations that must not run any more. Return whether there were any."""
-    rows = await connection.fetch(_LIST_OBSOLETE, _MOVING, _NO_REQUESTS, LATE_MAX)
+    rows = await connection.fetch(_LIST_OBSOLETE, _MOVING, _NO_REQUESTS, SAME_LIMIT_MS, LATE_MAX)
     for row in rows:
         text = None
         if because := _BECAUSE.get(row["obstacle"]):
