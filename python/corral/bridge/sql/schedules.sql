@@ -167,7 +167,8 @@ SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_
            AND NOT EXISTS (SELECT FROM bridge_delegations
                             WHERE job_id = s.open_job_id AND terminal_at IS NULL)) > 0 AS ended,
        (SELECT min(open_job_id) FROM bridge_schedules) IS NOT NULL AS has_runs,
-       EXISTS (SELECT FROM bridge_schedules WHERE is_automatic AND state <> 'ended') AS has_continuations;
+       (SELECT min(retry_job) FROM bridge_schedules WHERE is_automatic AND state <> 'ended') IS NOT NULL
+           AS has_continuations;
 
 -- name: waiting_runs
 -- Schedules whose run waits for its agent, is being retried, or is queued behind an open question.

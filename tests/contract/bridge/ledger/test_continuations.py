@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge import periodic, ports
+from corral.bridge import ports
+from corral.bridge.worker.coordinator import HAS_WORK
 from corral.core.wire.status_facts import Failure
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
@@ -19,12 +20,6 @@ HOUR_MS = 3_600_000
 IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
 NOTICE = "SELECT primary_event_id FROM bridge_delegations WHERE event_id = $1"
 DONE = "Finished: ran `make`. There may be more."
-
-
-@pytest.fixture(autouse=True)
-def _no_rest(monkeypatch):
-    """A resting scheduler misses a job that ends between two polls, and cancels only later."""
-    monkeypatch.setattr(periodic, "REST_MAX_S", 0)
 
 
 @pytest.fixture(autouse=True)
@@ -154,6 +149,18 @@ async def test_what_cancels_a_continuation(chat, event):
         await chat.wait_for_post("I will not continue", DIRECT)
     assert chat.prompts.count("fail crash x") == 1
     assert "stop" not in chat.prompts
+
+
+async def test_the_bridge_does_not_rest_while_a_continuation_waits(chat):
+    """A resting scheduler would miss a later request that ends between two looks for work."""
+    await chat.start()
+    await fail(chat, "fail limit x")
+    await chat.stop()
+    await chat.ledger.execute("DELETE FROM bridge_workers")
+    assert await chat.ledger.fetchval(HAS_WORK)
+    await chat.start()
+    await chat.write("!cancel", room=DIRECT)
+    await chat.wait_for_row(f"SELECT NOT ({HAS_WORK.rstrip().rstrip(';')})")
 
 
 async def test_a_request_that_already_waited_prevents_it(chat, monkeypatch):
