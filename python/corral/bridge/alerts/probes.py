@@ -22,6 +22,7 @@ from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.scheduler.doctor import read_schedules
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.doctor import check_hook
+from corral.bridge.webhooks.store import SQL as WEBHOOK_SQL
 from corral.core import files
 from corral.core.diagnosis.fault_kinds import find_kind, is_alerting
 from corral.core.diagnosis.findings import Finding, Level, fault
@@ -103,8 +104,12 @@ class Probes:
         return [finding for finding in findings if finding.code != "jobs_unresolved"]
 
     async def _check_hooks(self) -> list[Finding]:
+        if not self.settings.webhooks:
+            return []
+        rows = await self.ledger.fetch(WEBHOOK_SQL["read_rooms"])
+        known = {row["name"]: row["room_id"] for row in rows}
         check = partial(check_hook, self.settings, self.client, self.directory)
-        findings = [await check(name) for name in self.settings.webhooks]
+        findings = [await check(name, known.get(name, "")) for name in self.settings.webhooks]
         return [finding for finding in findings if finding]
 
     async def _check_delivery(self) -> list[Finding]:

@@ -46,6 +46,11 @@ async def _find_direct_chat(
     client: MatrixRooms, directory: RoomDirectory, ghost: str, user: str, known: str
 ) -> str | Problem:
     """Return the id of a room in which the ghost is alone with the user."""
+    if known:  # this is repeated every minute, and a search grows with the ghost's rooms
+        room = await directory.get(known)
+        is_joined = isinstance(room, Room) and ghost in room.ghosts
+        if is_joined and await _is_chat_with(client, ghost, known, room, user):
+            return known
     joined = await client.get(ghost, Path.v3.joined_rooms)
     if not isinstance(joined, dict):
         return joined
@@ -58,9 +63,16 @@ async def _find_direct_chat(
             if room_id == known or not isinstance(room, Unreachable):
                 return room
             missing = room  # one broken room must not hide the chat
-        # Only a room that never had a third member: a former one may be able to return.
-        if isinstance(room, Room) and room.direct_since_ms == 0 and room.successor is None:
-            members = await client.joined_members(ghost, room_id)
-            if isinstance(members, frozenset) and user in members:
-                return room_id
+        if await _is_chat_with(client, ghost, room_id, room, user):
+            return room_id
     return missing
+
+
+async def _is_chat_with(
+    client: MatrixRooms, ghost: str, room_id: str, room: Room | Problem, user: str
+) -> bool:
+    # Only a room that never had a third member: a former one may be able to return.
+    if not isinstance(room, Room) or room.direct_since_ms != 0 or room.successor is not None:
+        return False
+    members = await client.joined_members(ghost, room_id)
+    return isinstance(members, frozenset) and user in members

@@ -19,8 +19,9 @@ async def diagnose_schedules(target: Target, declared: Collection[str]) -> list[
 
 
 async def read_schedules(database: Connection, declared: Collection[str]) -> list[Finding]:
-    summary = dict(await database.fetchrow(SQL["summary"]))
-    stopped = [row["schedule_id"] for row in await database.fetch(SQL["without_room"])]
+    names = list(declared)
+    summary = dict(await database.fetchrow(SQL["summary"], names))
+    stopped = [row["schedule_id"] for row in await database.fetch(SQL["without_room"], names)]
     return list(check_schedules(summary | {"without_room": stopped}, declared))
 
 

@@ -199,7 +199,7 @@ class Scheduler:
     async def _do_upkeep(self) -> None:
         self._upkeep_at_s = time.monotonic() + UPKEEP_EVERY_S
         await self._ledger.execute(SQL["purge"], RETENTION)
-        summary = await self._ledger.fetchrow(SQL["summary"])
+        summary = await self._ledger.fetchrow(SQL["summary"], [])
         for state in (ScheduleState.ACTIVE, ScheduleState.PAUSED):
             self._stored.labels(state.value).set(summary[state.value])
         self._failing.set(len(summary["failing"]))

@@ -45,7 +45,8 @@ SELECT * FROM bridge_schedules WHERE room_id = $1 AND state <> 'ended'
 SELECT * FROM bridge_schedules WHERE owner = $1 AND ghost = $2 AND state = 'active' AND rule <> 'once';
 
 -- name: without_room
-SELECT schedule_id FROM bridge_schedules WHERE state = 'ended' AND reason = 'no_room';
+SELECT schedule_id FROM bridge_schedules
+ WHERE schedule_id = ANY ($1::text[]) AND state = 'ended' AND reason = 'no_room';
 
 -- name: find
 SELECT * FROM bridge_schedules WHERE schedule_id = $1 AND state <> 'ended' FOR UPDATE;
@@ -274,12 +275,15 @@ SELECT due_at, due_at, 1, coalesce(reason, state), job_id
  ORDER BY first_at DESC LIMIT 20;
 
 -- name: summary
--- `failing`: the bridge has paused it. `overdue_s`: the age of the oldest instant that waits.
-SELECT count(*) FILTER (WHERE state = 'active') AS active,
-       count(*) FILTER (WHERE state = 'paused') AS paused,
+-- `failing`: the bridge has paused it. `declared`: those of the names $1 that are stored.
+-- `overdue_s`: the age of the oldest instant that waits, which is looked at again within seconds.
+-- This is repeated while the bridge is idle, so each condition fits an index.
+SELECT (SELECT count(*) FROM bridge_schedules WHERE wake_at IS NOT NULL) AS active,
+       count(*) AS paused,
        coalesce(array_agg(schedule_id ORDER BY schedule_id)
-                FILTER (WHERE state = 'paused' AND reason NOT IN ('requested', 'room_admin')), '{}') AS failing,
-       coalesce(array_agg(schedule_id) FILTER (WHERE source = 'config'), '{}') AS declared,
-       greatest(0, extract(epoch FROM statement_timestamp()
-                                      - min(next_at) FILTER (WHERE state = 'active')))::float8 AS overdue_s
-  FROM bridge_schedules WHERE state <> 'ended';
+                FILTER (WHERE reason NOT IN ('requested', 'room_admin')), '{}') AS failing,
+       ARRAY(SELECT schedule_id FROM bridge_schedules
+              WHERE schedule_id = ANY ($1::text[]) AND source = 'config' AND state <> 'ended') AS declared,
+       (SELECT greatest(0, extract(epoch FROM statement_timestamp() - min(next_at)))::float8
+          FROM bridge_schedules WHERE wake_at < statement_timestamp() + interval '1 minute') AS overdue_s
+  FROM bridge_schedules WHERE stopped_at IS NOT NULL AND state = 'paused';

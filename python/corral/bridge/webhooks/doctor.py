@@ -13,15 +13,20 @@ from corral.core.errors import ConfigError
 
 
 async def check_hook(
-    settings: BridgeSettings, client: MatrixRooms, directory: RoomDirectory, name: str
+    settings: BridgeSettings,
+    client: MatrixRooms,
+    directory: RoomDirectory,
+    name: str,
+    known: str = "",
 ) -> Finding | None:
+    """`known` is the id that the hook's room had last, which spares a search."""
     check = f"webhook {name}"
     hook = settings.webhooks[name]
     try:
         await asyncio.to_thread(load_hook, name, hook)
     except ConfigError as error:
         return fault(check, "webhook_secret", error.message, error.hint)
-    room = await resolve_room(client, directory, hook.agent, hook.room)
+    room = await resolve_room(client, directory, hook.agent, hook.room, known)
     if isinstance(room, Forbidden):
         text = f"{hook.agent} cannot post to {hook.room} ({room.code}), so deliveries are refused"
         return fault(check, "webhook_room", text, f"invite {client.user_id(hook.agent)}")
