@@ -22,6 +22,7 @@ from corral.bridge.alerts.outages import Outages
 from corral.bridge.alerts.probes import Probes
 from corral.bridge.alerts.watch import AlertWatch
 from corral.bridge.appservice import server
+from corral.bridge.appservice.name_refresh import NameRefresh
 from corral.bridge.errors import LedgerError
 from corral.bridge.intake import catchup, events
 from corral.bridge.intake.addressing import Addressing
@@ -46,6 +47,7 @@ from corral.bridge.ledger.database import (
 )
 from corral.bridge.ledger.leader_lock import Replica
 from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.room_names import REFRESH_PATH
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.matrix.activity import Activity
 from corral.bridge.matrix.addresses import resolve_room
@@ -53,7 +55,6 @@ from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
-from corral.bridge.matrix.room_names import RoomNames
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.left_chats import LeftChats
@@ -274,9 +275,14 @@ class Bridge:
                 cards = AgentCards(agents)
                 intake, loops = self._build_intake(admission, ledger, rooms, directory, cards)
                 loops.append(self._build_late_watcher(ledger, agents))
+                names = NameRefresh(
+                    ledger, directory, list(rooms.options.ghosts), self.replica.active.is_set
+                )
+                app = intake.application()
+                app.router.add_post(REFRESH_PATH, names.handle)
                 async with self._serve_webhooks(ledger, rooms, directory) as upkeep:
                     with contextlib.closing(activity):
-                        await self._run_loops(stop, self._coordinator, intake, loops + upkeep)
+                        await self._run_loops(stop, self._coordinator, app, loops + upkeep)
                 if settings.operator:
                     await self._outages.record_stop(ledger)
         finally:
@@ -348,13 +354,13 @@ class Bridge:
         return loops
 
     def _build_watchers(self, notices: RoomNotices, intake: server.Intake) -> list[Loop]:
-        """Room names and alerts are kept by the process that accepts transactions."""
+        """Alerts are kept by the process that accepts transactions."""
         settings = self.settings
         active = self.replica.active
         ledger = notices.ledger
         client = notices.client
         directory = notices.directory
-        loops: list[Loop] = [lambda: RoomNames(ledger, client, directory).run(active)]
+        loops: list[Loop] = []
         if settings.operator:
             room = OperatorRoom(settings.operator, ledger, client, directory, self._accounts)
             probes = Probes(
@@ -501,7 +507,7 @@ class Bridge:
         self,
         stop: asyncio.Event,
         coordinator: Coordinator,
-        intake: server.Intake,
+        app: web.Application,
         loops: list[Loop],
     ) -> None:
         loops = [
@@ -511,7 +517,7 @@ class Bridge:
             *loops,
             keep_releasing_memory,
         ]
-        async with self._listen(intake), asyncio.TaskGroup() as group:
+        async with self._listen(app), asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop()) for loop in loops]
             # With its defaults, the collector would run three times per 100-event transaction.
             limit_collections(GC_AFTER_OBJECTS)
@@ -523,8 +529,8 @@ class Bridge:
                 task.cancel()
 
     @contextlib.asynccontextmanager
-    async def _listen(self, intake: server.Intake) -> AsyncIterator[None]:
-        runner = server.runner(intake.application())
+    async def _listen(self, app: web.Application) -> AsyncIterator[None]:
+        runner = server.runner(app)
         await runner.setup()
         try:
             host = self.settings.listen_host

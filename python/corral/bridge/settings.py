@@ -30,6 +30,7 @@ from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
 
 NETWORKS = ("discord", "gmessages", "meta", "signal", "slack", "telegram", "whatsapp")
+LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "::": "::1"}  # noqa: S104  never bound
 
 
 class BridgeSettings(ServiceSettings):
@@ -436,6 +437,14 @@ class BridgeSettings(ServiceSettings):
     @property
     def appservice_url(self) -> str:
         return self.url or f"http://{self.listen_host}:{self.listen_port}"
+
+    @property
+    def local_url(self) -> str:
+        """Where a command on this host reaches the bridge."""
+        host = LOOPBACK_OF.get(self.listen_host, self.listen_host)
+        if ":" in host:
+            host = f"[{host}]"
+        return f"http://{host}:{self.listen_port}"
 
     @property
     def poll_attempts(self) -> int:

@@ -10,6 +10,7 @@ from corral.bridge.errors import NoSuchJobError
 from corral.core.cli import Output, json_option
 
 if TYPE_CHECKING:
+    from corral.bridge.settings import BridgeSettings
     from corral.core.diagnosis.listing import Query
 
 LIST_MAX: Final = 1_000
@@ -18,15 +19,20 @@ SHORT: Final = ("job_id", "state", "reason", "ghost", "room_id")
 T = TypeVar("T")
 
 
-def with_ledger(work: Callable[[Any], Awaitable[T]]) -> T:
+def load_settings() -> "BridgeSettings":
+    from corral.bridge.settings import BridgeSettings
+    from corral.core.settings import load
+
+    return load(BridgeSettings)
+
+
+def with_ledger(work: Callable[[Any], Awaitable[T]], settings: "BridgeSettings | None" = None) -> T:
     """Run `work` on the configured ledger."""
     import asyncio
 
     from corral.bridge.ledger.database import Ledger, Target, check, connection
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
 
-    settings = load(BridgeSettings)
+    settings = settings or load_settings()
     target = Target(
         settings.database.get_secret_value(), settings.database_pooled, "a2a-bridge cli"
     )
@@ -131,17 +137,18 @@ def explain(output: Output, any_id: str) -> None:
 def list_requests(query: "Query") -> dict[str, Any]:
     from corral.bridge.ledger import listing
 
-    return with_ledger(lambda ledger: listing.list_requests(ledger, query))
+    settings = load_settings()
+    return with_ledger(
+        lambda ledger: listing.list_requests(ledger, query, settings.local_url), settings
+    )
 
 
 def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.encryption.outcomes import explain_event
     from corral.bridge.ledger import admin
-    from corral.bridge.settings import BridgeSettings
     from corral.bridge.webhooks.store import explain_delivery
-    from corral.core.settings import load
 
-    per_conversation = load(BridgeSettings).order == "conversation"
+    per_conversation = load_settings().order == "conversation"
 
     async def fetch_job(ledger: Any) -> dict[str, Any]:
         try:

@@ -1,10 +1,11 @@
 """The commands `schedules list`, `show`, `pause`, `resume` and `remove`."""
 
+from functools import partial
 from typing import Any
 
 import click
 
-from corral.bridge.cli.jobs import LIST_MAX, change_ledger, with_ledger
+from corral.bridge.cli.jobs import LIST_MAX, change_ledger, load_settings, with_ledger
 from corral.core.cli import Output, json_option
 
 
@@ -27,7 +28,11 @@ def list_schedules(output: Output, ended: bool, limit: int) -> None:
     """
     from corral.bridge.scheduler import admin
 
-    rows = with_ledger(lambda ledger: admin.list_schedules(ledger, ended=ended, limit=limit))
+    settings = load_settings()
+    read_rows = partial(
+        admin.list_schedules, ended=ended, limit=limit, bridge_url=settings.local_url
+    )
+    rows = with_ledger(read_rows, settings)
     output.show({"schedules": rows}, "\n".join(map(_format_row, rows)) or "no schedules")
 
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from corral.bridge.cli.jobs import change_ledger, with_ledger
+from corral.bridge.cli.jobs import change_ledger, load_settings, with_ledger
 from corral.core.cli import Output, json_option
 
 
@@ -19,18 +19,17 @@ def webhooks(output: Output) -> None:
       a2a-bridge webhooks
     """
     from corral.bridge.ledger.room_names import add_room_names
-    from corral.bridge.settings import BridgeSettings
     from corral.bridge.webhooks.store import list_hooks
-    from corral.core.settings import load
 
     if click.get_current_context().invoked_subcommand:
         return
-    hooks = load(BridgeSettings).webhooks
+    settings = load_settings()
 
     async def read_rows(ledger: Any) -> list[dict[str, Any]]:
-        return await add_room_names(ledger, await list_hooks(ledger, hooks))
+        hooks = await list_hooks(ledger, settings.webhooks)
+        return await add_room_names(ledger, hooks, settings.local_url, id_key="name")
 
-    rows = with_ledger(read_rows)
+    rows = with_ledger(read_rows, settings)
     output.show({"webhooks": rows}, "\n".join(map(_format_row, rows)) or "no webhooks")
 
 

@@ -16,6 +16,7 @@ from corral.bridge.diagnosis.checks import (
 from corral.bridge.diagnosis.faults import check_health
 from corral.bridge.diagnosis.ledger_facts import read_facts
 from corral.bridge.ledger.database import Target, check, connection, faults_named
+from corral.bridge.settings import LOOPBACK_OF as LOOPBACK_OF  # noqa: PLC0414  re-exported
 from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
 from corral.core.errors import CorralError
@@ -27,7 +28,6 @@ SQL: Final = load_sql("corral.bridge", "sql/operator.sql")
 DOCTOR: Final = "a2a-bridge doctor"
 # A replica that only works on jobs is healthy, although it is not ready for transactions.
 STANDBY: Final = frozenset({"another_replica_takes_transactions", "takes_no_transactions"})
-LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "::": "::1"}  # noqa: S104  never bound
 
 
 async def read_status(settings: BridgeSettings) -> tuple[list[Finding], dict[str, Any]]:
@@ -67,9 +67,7 @@ async def _read_ledger(
 
 
 def _probe_service(settings: BridgeSettings) -> probe.Probe:
-    host = LOOPBACK_OF.get(settings.listen_host, settings.listen_host)
-    host = f"[{host}]" if ":" in host else host
-    return probe.fetch(f"http://{host}:{settings.listen_port}/readyz")
+    return probe.fetch(f"{settings.local_url}/readyz")
 
 
 def _check_service(ready: probe.Probe, facts: LedgerFacts) -> Iterator[Finding]:

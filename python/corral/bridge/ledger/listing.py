@@ -39,7 +39,9 @@ def list_values(query: Query) -> tuple[object, ...]:
     )
 
 
-async def list_requests(ledger: Ledger, query: Query) -> dict[str, Any]:
+async def list_requests(
+    ledger: Ledger, query: Query, bridge_url: str | None = None
+) -> dict[str, Any]:
     """Answer `query`. `task_ids` has each agent's newest task, by which a gateway knows us."""
     values = list_values(query)
 
@@ -55,6 +57,8 @@ async def list_requests(ledger: Ledger, query: Query) -> dict[str, Any]:
         listing["buckets"] = await fetch("buckets", query.bucket_ms * MILLISECOND)
     else:
         rows = await fetch("page", query.before.get(LEDGER, ROW_MAX), query.limit)
-        listing["rows"] = await add_room_names(ledger, rows, "room")
+        listing["rows"] = await add_room_names(
+            ledger, rows, bridge_url, id_key="id", room_key="room"
+        )
     task_ids = [row["task_id"] for row in await ledger.fetch(SQL["newest_tasks"])]
     return {"ledgers": {LEDGER: listing}, "task_ids": task_ids}

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from corral.bridge.matrix import portals
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.portals import Portal
+from corral.bridge.matrix.room_names import RoomNames
 from corral.bridge.matrix.room_state import find_content
 from corral.bridge.matrix.time_zones import TimeZones
 from corral.bridge.ports import AuthFailed, Forbidden, Problem, Unreachable
@@ -66,6 +67,7 @@ class RoomDirectory:
         self._client = client
         self._ghosts = {client.user_id(ghost): ghost for ghost in client.options.ghosts}
         self._entries: dict[str, _Entry] = {}
+        self.names = RoomNames(client)
         self.time_zone = TimeZones(client).get
         self.members_changed = asyncio.Event()  # in a room that may be a direct chat
         self.member_watchers = [self.members_changed]  # each loop clears its own event
@@ -92,10 +94,12 @@ class RoomDirectory:
 
     def clear(self) -> None:
         self._entries.clear()
+        self.names.clear()
 
     def observe(self, event: Mapping[str, Any]) -> None:
         """Apply a state event. People joining or leaving a larger group keep its entry valid."""
         room_id = as_id(event.get("room_id")) or ""
+        self.names.invalidate(room_id)
         kind = event.get("type")
         entry = self._entries.get(room_id)
         if entry and entry.room and kind == "m.room.power_levels":

@@ -1,52 +1,61 @@
-"""Copy the names of the rooms in use into the ledger, so that the console needs no homeserver."""
+"""Cache of the names that rooms have in their state. A state event invalidates its room's entry."""
 
-import asyncio
+import time
 from dataclasses import dataclass
-from datetime import timedelta
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from corral.bridge import periodic
-from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.room_names import SQL
-from corral.bridge.matrix.client import MatrixRooms
-from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.ports import Forbidden, Problem
 from corral.core.text import without_control
 
-INTERVAL_S: Final = 15.0
-FRESH_FOR: Final = timedelta(hours=1)
-BATCH: Final = 20
+if TYPE_CHECKING:  # mautrix is slow to import
+    from corral.bridge.matrix.client import MatrixRooms
+
+NAMES_MAX: Final = 10_000
 NAME_MAX_CHARS: Final = 100
-DIRECT_CHAT: Final = "Direct chat"
 _NAMING: Final = {"m.room.name": "name", "m.room.canonical_alias": "alias"}
 
 
-@dataclass
+@dataclass(slots=True)
+class _Entry:
+    read_at_s: float
+    name: str | Forbidden | None = None  # None while it is being read
+
+
 class RoomNames:
-    ledger: Ledger
-    client: MatrixRooms
-    directory: RoomDirectory
+    def __init__(self, client: "MatrixRooms") -> None:
+        self._client = client
+        self._entries: dict[str, _Entry] = {}
 
-    async def run(self, active: asyncio.Event) -> None:
-        await periodic.repeat(self._refresh, INTERVAL_S, active=active)
+    async def get(self, ghost: str, room_id: str, max_age_s: float) -> str | Problem:
+        """Return the room's name, or else its alias, or else an empty string."""
+        entry = self._entries.get(room_id)
+        now_s = time.monotonic()
+        if entry and entry.name is not None and now_s - entry.read_at_s < max_age_s:
+            return entry.name
+        # The entry is added first: a rename during the read then discards the result.
+        self.invalidate(room_id)
+        entry = _Entry(now_s)
+        self._entries[room_id] = entry
+        if len(self._entries) > NAMES_MAX:
+            oldest = next(iter(self._entries))
+            self.invalidate(oldest)
+        name = await self._read(ghost, room_id)
+        if isinstance(name, str | Forbidden):
+            entry.name = name
+        return name
 
-    async def _refresh(self) -> None:
-        for room_id, ghost in await self.ledger.fetch(SQL["stale"], FRESH_FOR, BATCH):
-            name = await self._read_name(ghost, room_id)
-            # After any other failure, the remaining rooms stay stale until the next pass.
-            if not isinstance(name, str | Forbidden | None):
-                return
-            await self.ledger.execute(
-                SQL["store"], room_id, name if isinstance(name, str) else None
-            )
+    def invalidate(self, room_id: str) -> None:
+        self._entries.pop(room_id, None)
 
-    async def _read_name(self, ghost: str, room_id: str) -> str | Problem | None:
+    def clear(self) -> None:
+        self._entries.clear()
+
+    async def _read(self, ghost: str, room_id: str) -> str | Problem:
         for kind, key in _NAMING.items():
-            content = await self.client.state(ghost, room_id, kind)
+            content = await self._client.state(ghost, room_id, kind)
             if not isinstance(content, dict):
                 return content
             name = content.get(key)
             if isinstance(name, str) and name.strip():
                 return without_control(name.strip()[:NAME_MAX_CHARS])
-        room = await self.directory.get(room_id)
-        return DIRECT_CHAT if isinstance(room, Room) and room.direct_since_ms is not None else None
+        return ""

@@ -14,9 +14,12 @@ from corral.core.times.recurrence import Recurrence
 _log = logs.get("bridge.audit")
 
 
-async def list_schedules(ledger: Ledger, *, ended: bool = False, limit: int = 50) -> list[Row]:
+async def list_schedules(
+    ledger: Ledger, *, ended: bool = False, limit: int = 50, bridge_url: str | None = None
+) -> list[Row]:
     rows = await ledger.fetch(SQL["list"], ended, limit, None)
-    return await add_room_names(ledger, [to_json(row) | {"when": _describe(row)} for row in rows])
+    listed = [to_json(row) | {"when": _describe(row)} for row in rows]
+    return await add_room_names(ledger, listed, bridge_url, id_key="schedule_id")
 
 
 def _describe(row: Row) -> str:

@@ -1,16 +1,17 @@
--- The names of rooms, for the console.
+-- The names of rooms, for the operator's listings.
 
--- name: stale
--- At most $2 rooms of recent jobs, schedules and webhooks whose name is missing or older than $1.
-SELECT DISTINCT ON (room_id) room_id, ghost FROM (
-    (SELECT room_id, ghost FROM bridge_delegations ORDER BY seq DESC LIMIT 200)
-    UNION ALL (SELECT room_id, ghost FROM bridge_schedules WHERE wake_at IS NOT NULL
-                ORDER BY wake_at LIMIT 200)
-    UNION ALL SELECT room_id, ghost FROM bridge_webhooks WHERE room_id IS NOT NULL
-) AS used
- WHERE NOT EXISTS (SELECT FROM bridge_room_names
-                    WHERE room_id = used.room_id AND read_at > statement_timestamp() - $1::interval)
- LIMIT $2;
+-- name: rooms
+-- The rooms of the jobs, schedules and webhooks $1 of the ghosts $2. `recent_name` is empty if the
+-- room has none, and NULL if nothing was stored within a day.
+SELECT DISTINCT ON (room_id) room_id, ghost,
+       CASE WHEN read_at > statement_timestamp() - interval '1 day' THEN coalesce(name, '') END
+           AS recent_name
+  FROM (SELECT room_id, ghost FROM bridge_delegations WHERE job_id = ANY ($1::text[])
+        UNION ALL SELECT room_id, ghost FROM bridge_schedules WHERE schedule_id = ANY ($1)
+        UNION ALL SELECT room_id, ghost FROM bridge_webhooks WHERE name = ANY ($1)) AS listed
+  LEFT JOIN bridge_room_names USING (room_id)
+ WHERE room_id IS NOT NULL AND ghost = ANY ($2::text[])
+ ORDER BY room_id, ghost;
 
 -- name: store
 WITH unused AS (

@@ -76,7 +76,7 @@ CREATE TABLE bridge_notice_windows (
     ends_at timestamptz NOT NULL
 );
 
--- Cached names, for the operator's listings and alerts.
+-- Cached names, for the operator's listings.
 CREATE TABLE bridge_room_names (
     room_id text        PRIMARY KEY,
     name    text,
