@@ -12,12 +12,14 @@ from functools import partial
 import acp
 from acp.schema import TextContentBlock
 
+from tests.bench.figures import compare_series
+from tests.bench.report import Bounds, finish, judged, show_bounds
 from tests.contract.agents import confine_runner, house_with, scripted
 from tests.harness.agents.lab import AGENTS, AgentLab
 
 MODEL_MS = 200
-TARGET_RATIO = 1.2
 WARM_UP_TURNS = 2
+BOUNDS: Bounds = {"turn, of a direct client": (("ratio",), 1.2, 1.2, False)}
 
 
 class SilentClient:
@@ -61,7 +63,7 @@ async def cowboy_turns(stack, command, directory, text, *, sandbox):
 
 
 async def measure(turns, *agent, sandbox=False):
-    """Return the median milliseconds of both sides. They alternate, so both see the same load."""
+    """Return the figures. The two sides alternate, so both see the same load."""
     async with contextlib.AsyncExitStack() as stack:
         through_cowboy = partial(cowboy_turns, sandbox=sandbox)
         sides = {await side(stack, *agent): [] for side in (direct_turns, through_cowboy)}
@@ -70,7 +72,18 @@ async def measure(turns, *agent, sandbox=False):
                 start = time.perf_counter()
                 await turn()
                 times.append((time.perf_counter() - start) * 1000)
-    return [statistics.median(times[WARM_UP_TURNS:]) for times in sides.values()]
+    direct_ms, cowboy_ms = (times[WARM_UP_TURNS:] for times in sides.values())
+    return {
+        "direct_ms": statistics.median(direct_ms),
+        "cowboy_ms": statistics.median(cowboy_ms),
+        "ratio": compare_series(cowboy_ms, direct_ms),
+    }
+
+
+def show(figures):
+    print(f"direct client   {figures['direct_ms']:.1f} ms")
+    print(f"through cowboy  {figures['cowboy_ms']:.1f} ms")
+    show_bounds(figures["bounds"])
 
 
 def main():
@@ -80,6 +93,7 @@ def main():
     kinds.add_argument("--agent", choices=AGENTS, help="default: the scripted SDK agent")
     parser.add_argument("--quick", action="store_true", help="10 turns instead of 50")
     parser.add_argument("--check", action="store_true", help="exit 1 above the target ratio")
+    parser.add_argument("--json", action="store_true")
     given = parser.parse_args()
     with contextlib.ExitStack() as stack:
         if given.agent:
@@ -89,10 +103,9 @@ def main():
             directory = stack.enter_context(tempfile.TemporaryDirectory())
             agent = scripted(directory)["command"], directory, f"think {MODEL_MS}"
         turns = 10 if given.quick else 50
-        direct_ms, cowboy_ms = asyncio.run(measure(turns, *agent, sandbox=given.sandbox))
-    print(f"direct client   {direct_ms:.1f} ms\nthrough cowboy  {cowboy_ms:.1f} ms")
-    print(f"ratio           {cowboy_ms / direct_ms:.2f} (target: at most {TARGET_RATIO})")
-    return int(given.check and cowboy_ms > TARGET_RATIO * direct_ms)
+        figures = asyncio.run(measure(turns, *agent, sandbox=given.sandbox))
+    figures["bounds"] = judged(figures, BOUNDS)
+    return finish(given, figures, show)
 
 
 if __name__ == "__main__":

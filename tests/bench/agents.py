@@ -73,18 +73,24 @@ def compare(kind, count):
 
 def show(figures):
     for kind in KINDS:
-        for title, sizes in figures[kind].items():
+        for title, sizes in figures.get(kind, {}).items():
             print(f"{kind}, {title}, MiB: {listed(sizes)}")
     show_bounds(figures["bounds"])
 
 
 def main():
     parser = argparse.ArgumentParser(prog="./corral bench agents", allow_abbrev=False)
-    parser.add_argument("--quick", action="store_true", help="three agents instead of ten")
+    parser.add_argument(
+        "--quick", action="store_true", help="only ACP agents, three instead of ten"
+    )
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    figures = {kind: compare(kind, 3 if options.quick else 10) for kind in KINDS}
+    if options.quick:
+        # A kind takes two minutes, because both of its deployments must settle.
+        figures = {"acp": compare("acp", 3), "left_to_full_run": ["command agents"]}
+    else:
+        figures = {kind: compare(kind, 10) for kind in KINDS}
     figures["bounds"] = judged(figures, BOUNDS)
     return finish(options, figures, show)
 

@@ -6,7 +6,6 @@
 import argparse
 import asyncio
 import contextlib
-import json
 import resource
 import shutil
 import statistics
@@ -18,12 +17,15 @@ import asyncpg
 
 from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.bridge.stand import SQL, BridgeStand
+from tests.bench.figures import take_series_median
+from tests.bench.report import finish, judged, note_doubt
 from tests.contract.local.kit import Shell
 from tests.lint.repository import ROOT
 
 BEFORE_STATUS = "bda30e6d"  # the last commit whose `corral status` ran the doctors
 SMALL = 1_000
 LIMITS = {"first page": 1.5, "attention": 1.5, "status, wall": 0.5, "status, CPU": 0.5}
+BOUNDS = {name: ((name, "ratio"), limit, limit, False) for name, limit in LIMITS.items()}
 
 
 def time_ms(call, *arguments, **options):
@@ -88,6 +90,13 @@ def compare_status(commit, rounds):
     }
 
 
+def show(figures):
+    line = "{name}: {ms:.0f} ms against {baseline_ms:.0f} ms, ratio {ratio:.2f} (limit: {limit})"
+    for name, figure in figures.items():
+        if name != "bounds":
+            print(line.format(name=name, **figure) + note_doubt(figure["ratio"], figure["limit"]))
+
+
 def main():
     parser = argparse.ArgumentParser(prog="./corral bench console", description=__doc__)
     parser.add_argument("--only", choices=["pages", "status"])
@@ -106,16 +115,13 @@ def main():
         name: {
             "baseline_ms": statistics.median(baseline for baseline, _ in pairs),
             "ms": statistics.median(ours for _, ours in pairs),
-            "ratio": statistics.median(ours / baseline for baseline, ours in pairs),
+            "ratio": take_series_median([ours / baseline for baseline, ours in pairs]),
             "limit": LIMITS.get(name),
         }
         for name, pairs in measured.items()
     }
-    line = "{name}: {ms:.0f} ms against {baseline_ms:.0f} ms, ratio {ratio:.2f} (limit: {limit})"
-    lines = (line.format(name=name, **figure) for name, figure in figures.items())
-    print(json.dumps(figures, indent=2) if options.json else "\n".join(lines))
-    exceeded = any(figures[name]["ratio"] > LIMITS[name] for name in figures.keys() & LIMITS)
-    return int(options.check and exceeded)
+    figures["bounds"] = judged(figures, BOUNDS)
+    return finish(options, figures, show)
 
 
 if __name__ == "__main__":

@@ -38,7 +38,7 @@ from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.bridge import echo_bot
 from tests.bench.bridge.rooms import Stack
-from tests.bench.figures import disk, percentiles
+from tests.bench.figures import compare_series, disk, parse_options, percentiles
 from tests.bench.process import Process
 from tests.bench.report import Bounds, finish, judged, listed, show_bounds, show_disk
 
@@ -50,6 +50,7 @@ ANSWER_S = 60.0
 ALL_S = 300.0
 WARM_UP = 5
 TOGETHER = 60
+QUICK = {"mentions": 40}
 BOUNDS: Bounds = {
     "mention to answer, p50 ms": (("alone_ms", "mention to answer", "p50"), 150.0, 250.0, False),
     "reply time, of a bare bot": (("of_bare_bot",), 1.15, 1.8, False),
@@ -141,8 +142,8 @@ def _echo(sources: dict[str, Any]) -> None:
     sources["sources"][SOURCE]["runner"] = {"kind": "echo"}
 
 
-async def alone(way: Way, count: int) -> dict[str, dict[str, float]]:
-    """One at a time, with pauses: percentiles in ms, for each hop and the whole."""
+async def alone(way: Way, count: int) -> dict[str, list[float]]:
+    """One at a time, with pauses: each mention's ms, for each hop and the whole."""
     rng = random.Random("end-to-end")
     took: dict[str, list[float]] = defaultdict(list)
     times: list[tuple[float, float, float, float]] = []
@@ -165,7 +166,7 @@ async def alone(way: Way, count: int) -> dict[str, dict[str, float]]:
         took["homeserver to person"].append(seen_ms - told_ms)
         took["mention to answer"].append(seen_ms - sent_ms)
     took[BARE] = bare[WARM_UP:]
-    return {name: percentiles(values) for name, values in took.items()}
+    return took
 
 
 def _entries(deployment: Deployment) -> list[tuple[int, int]]:
@@ -231,11 +232,13 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     async with everything(account=options.account) as way:
         print("bench: one mention at a time …", file=sys.stderr, flush=True)
         took = await alone(way, options.mentions)
-        figures: dict[str, Any] = {"alone_ms": took, "pss_mib": read_memory(way)}
-        figures["of_bare_bot"] = took["mention to answer"]["p50"] / took[BARE]["p50"]
-        if not options.quick:
-            print(f"bench: {TOGETHER} at once …", file=sys.stderr, flush=True)
-            figures["together"] = await together(way, TOGETHER)
+        figures: dict[str, Any] = {
+            "alone_ms": {name: percentiles(values) for name, values in took.items()},
+            "pss_mib": read_memory(way),
+            "of_bare_bot": compare_series(took["mention to answer"], took[BARE]),
+        }
+        print(f"bench: {TOGETHER} at once …", file=sys.stderr, flush=True)
+        figures["together"] = await together(way, TOGETHER)
     return figures
 
 
@@ -246,8 +249,7 @@ def show(figures: Mapping[str, Any]) -> None:
     for name, values in figures["alone_ms"].items():
         print(f"{name:<40}" + "".join(f"{value:>9.1f}" for value in values.values()))
     print(f"\nmemory (PSS), MiB: {listed(figures['pss_mib'])}")
-    if "together" in figures:
-        print(f"\n{TOGETHER} at once in {ROOMS} rooms: {listed(figures['together'])}")
+    print(f"\n{TOGETHER} at once in {ROOMS} rooms: {listed(figures['together'])}")
     show_bounds(figures["bounds"])
 
 
@@ -255,10 +257,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="./corral bench end-to-end", allow_abbrev=False)
     parser.add_argument("--mentions", type=int, default=100, help="one at a time")
     parser.add_argument("--account", action="store_true", help="use ordinary Matrix accounts")
-    parser.add_argument("--quick", action="store_true", help="one at a time alone")
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args(arguments)
+    options = parse_options(parser, arguments, QUICK)
     if options.mentions < 2:
         parser.error("--mentions is too small")
     try:

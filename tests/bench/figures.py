@@ -1,11 +1,12 @@
 """Shared benchmark measurements: rounds, backlog throughput, disk speed and percentiles."""
 
+import argparse
 import os
 import sqlite3
 import statistics
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -18,6 +19,7 @@ WARM_UP_SHARE = 10  # the first tenth of the answers is not counted
 DISK_PROBE_S = 0.5
 SQL = Path(__file__).with_name("disk.sql")
 SPREAD_MAX = 0.2  # from the lowest round to the highest, as a share of the figure
+SERIES_ROUNDS = 3
 
 
 class Figure(float):
@@ -43,6 +45,40 @@ def take_median(rounds: Iterable[float]) -> Figure:
     """Return the median of one value per round. Arithmetic on the result drops the rounds."""
     values = list(rounds)
     return Figure(statistics.median(values), values)
+
+
+def take_series_median(samples: Sequence[float]) -> Figure:
+    """Return the median of single requests, which vary too much to count as rounds.
+
+    Each third of the series is a round.
+    """
+    count = min(SERIES_ROUNDS, len(samples))
+    parts = [
+        samples[len(samples) * number // count : len(samples) * (number + 1) // count]
+        for number in range(count)
+    ]
+    return Figure(statistics.median(samples), map(statistics.median, parts))
+
+
+def compare_series(ours: Sequence[float], theirs: Sequence[float]) -> Figure:
+    """Return the ratio of the medians of two series that were measured alternately."""
+    our_median = take_series_median(ours)
+    their_median = take_series_median(theirs)
+    pairs = zip(our_median.rounds, their_median.rounds, strict=True)
+    return Figure(our_median / their_median, (our / their for our, their in pairs))
+
+
+def parse_options(
+    parser: argparse.ArgumentParser, arguments: Sequence[str] | None, quick: Mapping[str, int]
+) -> argparse.Namespace:
+    """Add `--quick`, which replaces the defaults with `quick`, and parse the command line."""
+    sizes = " ".join(f"--{name} {value}" for name, value in quick.items())
+    parser.add_argument(
+        "--quick", action="store_true", help=f"at most about two minutes; defaults to {sizes}"
+    )
+    if parser.parse_args(arguments).quick:
+        parser.set_defaults(**quick)
+    return parser.parse_args(arguments)
 
 
 @dataclass(frozen=True)

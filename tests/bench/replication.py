@@ -7,11 +7,14 @@ import argparse
 import statistics
 from dataclasses import dataclass
 
+from tests.bench.figures import parse_options, take_median
 from tests.bench.inbound.contenders import Contender
+from tests.bench.report import note_doubt
 from tests.bench.stand import Stand, milliseconds
 from tests.harness.replication import ReplicatedRedis
 
 TIMEOUT_S = 120
+QUICK = {"messages": 10_000, "rounds": 3}
 
 
 @dataclass(frozen=True)
@@ -50,16 +53,18 @@ def main():
     parser = argparse.ArgumentParser(prog="./corral bench replication", description=__doc__)
     parser.add_argument("--messages", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--quick", action="store_true", help="one round")
-    options = parser.parse_args()
+    options = parse_options(parser, None, QUICK)
     for server, command in (("redis", "WAIT"), ("valkey", "WAITAOF")):
         rounds = [
             [messages_per_second(server, replicas, options.messages) for replicas in (0, 1)]
-            for _ in range(1 if options.quick else options.rounds)
+            for _ in range(options.rounds)
         ]
         off, on = map(statistics.median, zip(*rounds, strict=True))
-        ratio = statistics.median(after / before for before, after in rounds)
-        print(f"{server}: {off:,.0f} messages/s, {on:,.0f} with {command}, ratio {ratio:.2f}")
+        ratio = take_median(after / before for before, after in rounds)
+        print(
+            f"{server}: {off:,.0f} messages/s, {on:,.0f} with {command}, "
+            f"ratio {ratio:.2f}{note_doubt(ratio)}"
+        )
 
 
 if __name__ == "__main__":

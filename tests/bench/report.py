@@ -88,7 +88,7 @@ def finish(
     else:
         show(figures)
         if "left_to_full_run" in figures:
-            print(f"\nLeft to the full run: {', '.join(figures['left_to_full_run'])}.")
+            print(f"\nLeft to the full run: {'; '.join(figures['left_to_full_run'])}.")
     if not asked.check:
         return 0
     _warn_of_unproven(figures["bounds"])
@@ -98,6 +98,8 @@ def finish(
 
 def _warn_of_unproven(bounds: Mapping[str, Mapping[str, Any]]) -> None:
     sys.stdout.flush()  # so that the warnings follow the table in a shared pipe
+    if not bounds:
+        print("check: no figure with a limit was measured", file=sys.stderr)
     for name, one in bounds.items():
         doubt = describe_doubt(one["value"], one["bound"])
         if doubt and one["bound"] is not None:
@@ -167,4 +169,4 @@ def _show_rest(figures: Mapping[str, Any]) -> None:
 
 def listed(values: Mapping[str, float]) -> str:
     """In one line."""
-    return ", ".join(f"{name} {value:,.2f}" for name, value in values.items())
+    return ", ".join(f"{name} {value:,.2f}{note_doubt(value)}" for name, value in values.items())

@@ -1,7 +1,8 @@
 """`./corral bench writes`: what an idle `corral up --bridge -- rev` writes, in MB a day.
 
 It answers one message and settles. The measurement spans whole checkpoint intervals of
-PostgreSQL. Exit status: 0; 1 if `--check` finds a result past its limit.
+PostgreSQL. `--quick` is shorter than one, so it reports a sample and no daily figures. Exit status:
+0; 1 if `--check` finds a result past its limit.
 """
 
 import argparse
@@ -17,12 +18,15 @@ from corral.bridge.ledger.database import Target, connection
 from corral.core.sqlfiles import load_sql
 from corral.local.servers import wait
 from corral.local.stack.topology import passable_base
+from tests.bench import idle
 from tests.bench.report import Bounds, finish, judged, listed, show_bounds
 from tests.contract.local.kit import Shell
 
 SQL = load_sql("tests.bench", "writes.sql")
 SETTLE_S = 420.0  # until autovacuum has finished with the new databases
 INTERVAL_S = 295.0  # ends before PostgreSQL would start the next checkpoint itself
+INTERVALS = 3
+SAMPLE_S = 30.0
 DAY_S = 86_400
 BOUNDS: Bounds = {
     "WAL, MB a day": (("postgres", "wal"), 6.7, 15.0, False),
@@ -42,6 +46,14 @@ def read_io(pid: int | str, counter: str) -> int:
     return int(own[counter]) + sum(read_io(child, counter) for child in children)
 
 
+def read_dirtied(supervisor: int, services: Mapping[str, int]) -> dict[str, float]:
+    dirtied: dict[str, float] = {
+        name: read_io(pid, "write_bytes") for name, pid in services.items()
+    }
+    dirtied["total"] = read_io(supervisor, "write_bytes")
+    return dirtied
+
+
 async def read_after_checkpoint(
     database: Any, supervisor: int, services: Mapping[str, int]
 ) -> Counters:
@@ -51,58 +63,72 @@ async def read_after_checkpoint(
         "wal": await database.fetchval(SQL["wal_bytes"]),
         "written": read_io(services["postgres"], "wchar"),
     }
-    dirtied: dict[str, float] = {
-        name: read_io(pid, "write_bytes") for name, pid in services.items()
-    }
-    dirtied["total"] = read_io(supervisor, "write_bytes")
-    return {"postgres": postgres, "dirtied": dirtied}
+    return {"postgres": postgres, "dirtied": read_dirtied(supervisor, services)}
 
 
 async def measure_intervals(
-    target: Target, supervisor: int, services: Mapping[str, int], intervals: int
+    target: Target, supervisor: int, services: Mapping[str, int]
 ) -> Counters:
+    print(f"bench: idle for {SETTLE_S + INTERVALS * INTERVAL_S:g} s …", file=sys.stderr, flush=True)
     async with connection(target) as database:
         await database.execute(SQL["settle"])
         await wait.at(time.monotonic() + SETTLE_S)
         before = await read_after_checkpoint(database, supervisor, services)
         started_s = time.monotonic()
-        for number in range(1, intervals + 1):
+        for number in range(1, INTERVALS + 1):
             await wait.at(started_s + number * INTERVAL_S)
             after = await read_after_checkpoint(database, supervisor, services)
-    scale = DAY_S / (intervals * INTERVAL_S) / 1e6
+    scale = DAY_S / (INTERVALS * INTERVAL_S) / 1e6
     return {
         kind: {name: (count - before[kind][name]) * scale for name, count in counts.items()}
         for kind, counts in after.items()
     }
 
 
-def measure(intervals: int) -> dict[str, Any]:
+async def measure_sample(supervisor: int, services: Mapping[str, int]) -> dict[str, Any]:
+    """Show who writes while idle. Checkpoints and autovacuum decide how much it is in a day."""
+    print(f"bench: idle for {idle.SETTLE_S + SAMPLE_S:g} s …", file=sys.stderr, flush=True)
+    await wait.at(time.monotonic() + idle.SETTLE_S)
+    before = read_dirtied(supervisor, services)
+    await wait.at(time.monotonic() + SAMPLE_S)
+    after = read_dirtied(supervisor, services)
+    return {
+        "sample_kib": {name: (after[name] - before[name]) / 1024 for name in after},
+        "left_to_full_run": ["the daily figures, which need whole checkpoint intervals"],
+    }
+
+
+def measure(*, quick: bool) -> dict[str, Any]:
     shell = Shell(passable_base("corral-writes-"))
     try:
         with shell.up("--bridge", "--", "rev") as process:
             assert shell.say("stressed") == "desserts"
-            idle_s = SETTLE_S + intervals * INTERVAL_S
-            print(f"bench: idle for {idle_s:g} s …", file=sys.stderr, flush=True)
             services = {file.name: int(file.read_text()) for file in shell.glob("pids/*")}
+            if quick:
+                return asyncio.run(measure_sample(process.pid, services))
             (url_file,) = shell.glob("database")
             target = Target(url_file.read_text())
-            return asyncio.run(measure_intervals(target, process.pid, services, intervals))
+            return asyncio.run(measure_intervals(target, process.pid, services))
     finally:
         shutil.rmtree(shell.folder, ignore_errors=True)
 
 
 def show(figures: Mapping[str, Any]) -> None:
-    print(f"page cache dirtied, MB a day: {listed(figures['dirtied'])}")
+    if "sample_kib" in figures:
+        sample = listed(figures["sample_kib"])
+        print(f"page cache dirtied in {SAMPLE_S:g} s, soon after the start, KiB: {sample}")
+    else:
+        print(f"page cache dirtied, MB a day: {listed(figures['dirtied'])}")
     show_bounds(figures["bounds"])
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="./corral bench writes", allow_abbrev=False)
-    parser.add_argument("--quick", action="store_true", help="measure for 5 min instead of 15")
+    parser.add_argument("--quick", action="store_true", help="sample 30 s; no daily figures")
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
-    figures = measure(1 if options.quick else 3)
+    figures = measure(quick=options.quick)
     figures["bounds"] = judged(figures, BOUNDS)
     return finish(options, figures, show)
 

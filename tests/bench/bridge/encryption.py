@@ -13,6 +13,7 @@ from corral.local.servers.encrypting_client import ENCRYPTION_ON, EncryptingPers
 from corral.local.stack.bridge import BRIDGE, BridgeStack, Options
 from corral.local.stack.topology import passable_base
 from tests.bench.bridge.rooms import SETTINGS, _answers
+from tests.bench.figures import compare_series
 from tests.bench.report import MIB
 from tests.bench.stand import usage
 
@@ -32,7 +33,7 @@ async def measure(mentions):
         "unencrypted_ms": plain_s * 1000,
         "encrypted_ms": encrypted_s * 1000,
         "first_encrypted_ms": encrypted[0] * 1000,  # includes the exchange of keys
-        "ratio": encrypted_s / plain_s,
+        "ratio": compare_series(encrypted[1:], plain[1:]),
         "resident_mib": resident / MIB,
     }
 

@@ -14,6 +14,7 @@ from corral.bridge.ledger.database import Target
 from corral.core.sqlfiles import load_sql
 from tests.bench.bridge.jobs import admit
 from tests.bench.bridge.stand import AGENT, CONCURRENCY, QUEUE, SQL, BridgeStand
+from tests.bench.figures import compare_series
 from tests.contract.bridge.ledger.kit import incoming, mention
 
 Progress = Callable[[str], None]
@@ -89,6 +90,7 @@ async def compare(
                 await one.close()
     found: dict[str, Any] = {"jobs": rows, "database_mib": mib}
     for name in ("claim", "admission"):
-        values = [statistics.median(getattr(one, f"{name}s")[WARM_UP:]) for one in both]
-        found |= {f"{name}_ms": values[1] * 1000, f"{name}_ratio": values[1] / values[0]}
+        small_s, large_s = (getattr(one, f"{name}s")[WARM_UP:] for one in both)
+        found[f"{name}_ms"] = statistics.median(large_s) * 1000
+        found[f"{name}_ratio"] = compare_series(large_s, small_s)
     return found

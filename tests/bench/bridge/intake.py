@@ -30,6 +30,7 @@ from tests.bench.bridge.stand import (
     body,
     event,
 )
+from tests.bench.figures import take_median
 from tests.bench.process import Process
 
 SIZES = (1, 100)  # events of a transaction
@@ -237,7 +238,7 @@ def middle(rounds: Rounds) -> dict[str, dict[str, dict[str, float]]]:
 def ratios(rounds: Rounds) -> dict[str, float]:
     """The bridge's transactions per second over each other's, the middle of the rounds."""
     return {
-        f"{size} of {name}": statistics.median(
+        f"{size} of {name}": take_median(
             found[BRIDGE][size]["transactions_per_s"] / found[name][size]["transactions_per_s"]
             for found in rounds
         )

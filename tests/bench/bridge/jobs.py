@@ -23,6 +23,7 @@ from tests.bench.bridge.stand import (
     body,
     event,
 )
+from tests.bench.figures import take_median
 from tests.contract.bridge.ledger.kit import incoming, mention
 
 WORK_S = 300.0
@@ -89,7 +90,7 @@ async def drain(rounds: int, *, jobs: int = QUEUE) -> dict[str, float]:
             stand.bridge.kill()
             rates.append(rate(times))
     return {
-        "jobs_per_s": statistics.median(rates),
+        "jobs_per_s": take_median(rates),
         "worst": min(rates),
         "cpu_ms_per_job": statistics.median(spent) / jobs * 1000,  # the start is in it
     }

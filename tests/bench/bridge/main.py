@@ -18,9 +18,11 @@ from typing import Any
 from corral.core.errors import CorralError
 from tests.bench.bridge import encryption, growth, intake, jobs, report, rooms, schedules, webhooks
 from tests.bench.bridge.stand import BridgeStand
-from tests.bench.figures import disk
+from tests.bench.figures import disk, parse_options
 from tests.bench.inbound.main import Progress
 from tests.bench.report import finish
+
+QUICK = {"transactions": 600, "rounds": 3, "kills": 5}
 
 
 def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
@@ -33,11 +35,10 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=1_000_000, help="that have ended, in the large")
     parser.add_argument("--schedules", type=int, default=10_000)
     parser.add_argument("--alone", type=int, default=20, help="mentions one at a time")
-    parser.add_argument("--quick", action="store_true", help="measure only throughput")
     parser.add_argument("--no-synapse", action="store_true", help="without the load in rooms")
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
-    found = parser.parse_args(arguments)
+    found = parse_options(parser, arguments, QUICK)
     least = {"transactions": 100, "rounds": 1, "kills": 1, "jobs": 100, "alone": 2, "schedules": 50}
     for name, bound in least.items():
         if getattr(found, name) < bound:
@@ -56,13 +57,20 @@ async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, An
     figures["throughput"] = await throughput(asked, progress)
     progress("webhooks beside one-event transactions")
     figures["webhooks"] = await webhooks.measure(asked.transactions, asked.rounds)
-    if not asked.quick:
-        progress("memory with a full queue")
-        figures["when_full"] = await jobs.resident_when_full()
-        progress("drains of a full queue")
-        figures["drain"] = await jobs.drain(asked.rounds)
-        progress(f"{asked.kills} kills")
-        figures["after_a_kill_s"] = await jobs.after_a_kill(asked.kills)
+    progress("memory with a full queue")
+    figures["when_full"] = await jobs.resident_when_full()
+    progress("drains of a full queue")
+    figures["drain"] = await jobs.drain(asked.rounds)
+    progress(f"{asked.kills} kills")
+    figures["after_a_kill_s"] = await jobs.after_a_kill(asked.kills)
+    if asked.quick:
+        figures["left_to_full_run"] = [
+            "the cost in a large ledger",
+            "many schedules",
+            "rooms of a real Synapse",
+            "encryption",
+        ]
+    else:
         progress(f"a ledger of {asked.jobs:,} jobs beside one of {growth.SMALL:,}")
         figures["growth"] = await growth.compare(asked.jobs, 200, progress)
         progress(f"an idle minute with {asked.schedules:,} schedules and with none")

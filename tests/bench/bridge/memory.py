@@ -77,6 +77,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     figures = asyncio.run(measure(3_000 if options.quick else 50_000, Progress()))
+    if options.quick:
+        figures["left_to_full_run"] = ["slow growth, which shows only after many more jobs"]
     figures["bounds"] = judged(figures, BOUNDS)
     return finish(options, figures, show)
 

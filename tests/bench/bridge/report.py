@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from tests.bench.report import MIB, Bounds, judged, listed, show_bounds, show_disk
+from tests.bench.report import MIB, Bounds, judged, listed, note_doubt, show_bounds, show_disk
 
 RATIOS = ("throughput", "ratios")
 BOUNDS: Bounds = {
@@ -49,7 +49,7 @@ def show(figures: Mapping[str, Any]) -> None:
             )
     print()
     for name, ratio in figures["throughput"]["ratios"].items():
-        print(f"the bridge, events: {name:<28}{ratio:>6.2f} ×")
+        print(f"the bridge, events: {name:<28}{ratio:>6.2f} ×{note_doubt(ratio)}")
     print()
     _show_rest(figures)
     show_bounds(figures["bounds"])

@@ -22,7 +22,7 @@ from corral.local.servers.wait import at
 from corral.local.stack.bridge import BridgeStack, Options
 from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.bridge import echo_bot
-from tests.bench.figures import percentiles
+from tests.bench.figures import compare_series, percentiles
 from tests.bench.process import Process
 from tests.harness.a2a.peers import sdk_agent
 
@@ -94,8 +94,12 @@ async def latency(stack, person, count):
         for user, room_id in rooms.items():
             await at(time.monotonic() + SETTLE_S)
             waited[user].append(1000 * await _answers(person, user, [room_id], [f"alone {number}"]))
-    ours, bare = (percentiles(waited[user][WARM_UP:]) for user in users)
-    return {"alone_ms": ours, "bare_ms": bare, "of_bare_bot": ours["p50"] / bare["p50"]}
+    ours, bare = (waited[user][WARM_UP:] for user in users)
+    return {
+        "alone_ms": percentiles(ours),
+        "bare_ms": percentiles(bare),
+        "of_bare_bot": compare_series(ours, bare),
+    }
 
 
 async def finish_to_room(stack, person):
@@ -123,7 +127,7 @@ async def finish_to_room(stack, person):
         await person.say(quick, f"{ghost} stamp 0", mention=[ghost])
         instant.append(await delay_ms(quick, count))
     medians = {"long": statistics.median(long), "instant": statistics.median(instant)}
-    return {"finish_ms": medians, "long_of_instant": medians["long"] / medians["instant"]}
+    return {"finish_ms": medians, "long_of_instant": compare_series(long, instant)}
 
 
 async def _room(stack: BridgeStack, person: Person, user: str) -> str:

@@ -2,13 +2,13 @@
 
 import hmac
 import json
-import statistics
 import tempfile
 from pathlib import Path
 
 from corral.local.servers.ports import free_port
 from tests.bench.bridge import intake
 from tests.bench.bridge.stand import AGENT, SERVER_NAME, SQL, BridgeStand, Line
+from tests.bench.figures import take_median
 
 KEY = b"the key of the benchmark"
 HOOKS = 20  # each has a room, and a room's queue is limited
@@ -56,5 +56,5 @@ async def measure(count: int, rounds: int) -> dict[str, float]:
                 events = await intake.put_all(stand, stand.bridge, stand.port, name, 1, count)
                 deliveries = await post_all(stand, port, name, count)
                 rates.append((deliveries, deliveries / events["transactions_per_s"]))
-    per_s, ratio = map(statistics.median, zip(*rates, strict=True))
+    per_s, ratio = map(take_median, zip(*rates, strict=True))
     return {"deliveries_per_s": per_s, "of_transactions": ratio}

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 
 from corral.core.errors import UnavailableError
-from tests.bench.figures import backlog
+from tests.bench.figures import backlog, take_median
 from tests.bench.inbound.contenders import COWBOY, Contender
 from tests.bench.inbound.loops import RUNS_CONCURRENT
 from tests.bench.process import Process
@@ -56,7 +56,7 @@ def compare(
     for name, command in COMMANDS.items():
         pairs = [(bare_per_s(command, count), cowboy_per_s(command, count)) for _ in range(rounds)]
         bare, cowboy = map(statistics.median, zip(*pairs, strict=True))
-        ratio = statistics.median(ours / theirs for theirs, ours in pairs)
+        ratio = take_median(ours / theirs for theirs, ours in pairs)
         found[name] = {"cowboy_per_s": cowboy, "bare_per_s": bare, "ratio": ratio}
         progress(f"exec {name}: {cowboy:,.0f}/s, spawning loop {bare:,.0f}/s")
     return found

@@ -14,7 +14,7 @@ from typing import Any, Self
 from corral.core.sqlfiles import load_sql
 from corral.core.sqlite import SqliteWriter, migrations
 from corral.cowboy.engine.store import APPLICATION_ID, RowCounter, SourceLedger, open_ledger
-from tests.bench.figures import Run, backlog
+from tests.bench.figures import Run, backlog, take_median
 from tests.bench.inbound.contenders import COWBOY
 from tests.bench.inbound.loops import GROUP
 from tests.bench.stand import AGENT, SOURCE, Stand, message
@@ -102,6 +102,6 @@ def _summary(pairs: Sequence[tuple[Run, Run]]) -> dict[str, float]:
     return {
         "small_cpu_us": statistics.median(one.cpu_us for one, _ in pairs),
         "large_cpu_us": statistics.median(one.cpu_us for _, one in pairs),
-        "ratio": statistics.median(b.cpu_us / a.cpu_us for a, b in pairs),
-        "ratio_of_time": statistics.median(a.per_s / b.per_s for a, b in pairs),
+        "ratio": take_median(b.cpu_us / a.cpu_us for a, b in pairs),
+        "ratio_of_time": take_median(a.per_s / b.per_s for a, b in pairs),
     }

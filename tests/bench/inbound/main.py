@@ -17,7 +17,7 @@ from dataclasses import asdict
 from typing import Any
 
 from corral.core.errors import CorralError
-from tests.bench.figures import Run, disk, fresh_backlog
+from tests.bench.figures import Run, disk, fresh_backlog, parse_options, take_median
 from tests.bench.inbound import exec_agent, growth, pace
 from tests.bench.inbound.contenders import BARE, COWBOY, FASTSTREAM, NAIVE, OWN, PEERS, TASKIQ
 from tests.bench.report import finish, judge, show
@@ -28,6 +28,7 @@ ALL = (*OWN, *PEERS)
 # A shared machine's speed drifts, so cowboy runs between the two that its limits compare it with.
 RUN_ORDER = (FASTSTREAM, NAIVE, BARE, COWBOY, TASKIQ)
 OTHER_ROUNDS_MAX = 5  # for figures that are not close to a limit
+QUICK = {"messages": 10_000, "rounds": 3, "kills": 5}
 
 
 def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
@@ -40,10 +41,9 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--pace", type=int, default=500, help="messages per second")
     parser.add_argument("--turns", type=int, default=1_000_000, help="in the large ledger")
-    parser.add_argument("--quick", action="store_true", help="measure only throughput")
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
-    found = parser.parse_args(arguments)
+    found = parse_options(parser, arguments, QUICK)
     for name in ("messages", "rounds", "kills", "pace", "turns"):
         if getattr(found, name) < (100 if name == "messages" else 1):
             parser.error(f"--{name} is too small")
@@ -97,10 +97,10 @@ def ratios(rounds: Sequence[dict[str, Run]]) -> dict[str, float]:
         whole = [runs for runs in rounds if all(one in runs for one in (COWBOY.name, *others))]
         if not whole:
             continue
-        found[name] = statistics.median(
+        found[name] = take_median(
             runs[COWBOY.name].per_s / max(runs[one].per_s for one in others) for runs in whole
         )
-        found[f"{name}_by_cpu"] = statistics.median(
+        found[f"{name}_by_cpu"] = take_median(
             min(_cpu_us(runs[one]) for one in others) / _cpu_us(runs[COWBOY.name]) for runs in whole
         )
     return found
@@ -128,8 +128,6 @@ def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     figures["exec"] = exec_agent.compare(
         max(asked.messages // EXEC_SHARE, 100), min(asked.rounds, OTHER_ROUNDS_MAX), progress
     )
-    if asked.quick:
-        return figures
     figures["one_channel"] = one_channel(asked, progress)
     progress("latency, one at a time")
     figures["latency_alone_ms"] = pace.one_at_a_time(300)
@@ -137,6 +135,9 @@ def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     figures["latency_paced_ms"] = pace.at_a_pace(asked.pace, 10.0)
     progress(f"{asked.kills} kills")
     figures["after_a_kill_s"] = pace.after_a_kill(asked.kills)
+    if asked.quick:
+        figures["left_to_full_run"] = ["the cost in a large ledger"]
+        return figures
     progress(f"a ledger of {asked.turns:,} turns beside one of {growth.SMALL:,}")
     figures["growth"] = growth.compare(
         asked.turns, asked.messages, min(asked.rounds, OTHER_ROUNDS_MAX), progress

@@ -1,7 +1,6 @@
 """Measure whether sends and claims slow down as the number of stored messages grows."""
 
 import asyncio
-import statistics
 import tempfile
 import time
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from corral.tamq.storage import admission, endpoints, rows
 from corral.tamq.storage import messages as store
 from corral.tamq.storage.messages import Peer
 from corral.tamq.storage.rows import Endpoint
+from tests.bench.figures import take_median
 from tests.bench.tamq.stand import TamqStand
 
 Progress = Callable[[str], None]
@@ -113,9 +113,9 @@ def compare(
     return {
         "messages": messages,
         "file_mib": mib,
-        "send_ratio": statistics.median(b[0] / a[0] for a, b in sends),
-        "send_ratio_of_time": statistics.median(a[1] / b[1] for a, b in sends),
-        "claim_ratio": statistics.median(b / a for a, b in claims),
+        "send_ratio": take_median(b[0] / a[0] for a, b in sends),
+        "send_ratio_of_time": take_median(a[1] / b[1] for a, b in sends),
+        "claim_ratio": take_median(b / a for a, b in claims),
     }
 
 

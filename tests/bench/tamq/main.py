@@ -23,7 +23,7 @@ from typing import Any
 from corral.core.errors import CorralError, UnavailableError
 from corral.local.servers.wait import until
 from corral.local.stack.topology import base_environment
-from tests.bench.figures import disk
+from tests.bench.figures import disk, parse_options, take_median
 from tests.bench.inbound.contenders import peers_python
 from tests.bench.inbound.main import OTHER_ROUNDS_MAX, Progress
 from tests.bench.report import finish
@@ -34,6 +34,7 @@ CLIENTS = (1, 8, 64)
 PEERS = ("litequeue", "persist-queue")
 SHARES = {1: 5, 8: 2, 64: 1}  # few clients get a part of the operations
 PEER_TIMEOUT_S = 600
+QUICK = {"operations": 5_000, "rounds": 5, "kills": 5}
 
 
 def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
@@ -44,10 +45,9 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=15)
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--messages", type=int, default=1_000_000, help="in the large queue")
-    parser.add_argument("--quick", action="store_true", help="measure only throughput")
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
-    found = parser.parse_args(arguments)
+    found = parse_options(parser, arguments, QUICK)
     for name in ("operations", "rounds", "kills", "messages"):
         if getattr(found, name) < (100 if name == "operations" else 1):
             parser.error(f"--{name} is too small")
@@ -117,7 +117,7 @@ def ratios(rounds: Sequence[dict[str, Any]]) -> dict[str, float]:
     """TAMQ's sends over the puts of each library, and over the bare server's, by clients."""
 
     def of(name: str, clients: str, theirs: str) -> float:
-        return statistics.median(
+        return take_median(
             float(found["TAMQ"][clients]["per_s"] / found[name][theirs]["per_s"])
             for found in rounds
         )
@@ -155,9 +155,11 @@ def after_a_kill(kills: int) -> dict[str, float]:
 def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     figures: dict[str, Any] = {"load_before": os.getloadavg()[0], "disk": disk()}
     figures["throughput"] = throughput(asked, progress)
-    if not asked.quick:
-        progress(f"{asked.kills} kills")
-        figures["after_a_kill_s"] = after_a_kill(asked.kills)
+    progress(f"{asked.kills} kills")
+    figures["after_a_kill_s"] = after_a_kill(asked.kills)
+    if asked.quick:
+        figures["left_to_full_run"] = ["the cost in a large queue"]
+    else:
         progress(f"a queue of {asked.messages:,} messages beside one of {growth.SMALL:,}")
         figures["growth"] = growth.compare(
             asked.messages, asked.operations // 2, min(asked.rounds, OTHER_ROUNDS_MAX), progress

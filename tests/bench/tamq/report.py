@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from tests.bench.report import MIB, Bounds, judged, listed, show_bounds, show_disk
+from tests.bench.report import MIB, Bounds, judged, listed, note_doubt, show_bounds, show_disk
 
 RATIOS = ("throughput", "ratios")
 # The ratios to litequeue mostly measure the disk, so they have no limit.
@@ -49,7 +49,7 @@ def show(figures: Mapping[str, Any]) -> None:
             )
     print()
     for name, ratio in figures["throughput"]["ratios"].items():
-        print(f"TAMQ, clients: {name:<24}{ratio:>6.2f} ×")
+        print(f"TAMQ, clients: {name:<24}{ratio:>6.2f} ×{note_doubt(ratio)}")
     print()
     if "after_a_kill_s" in figures:
         print(f"SIGKILL to next message, s: {listed(figures['after_a_kill_s'])}")
