@@ -19,8 +19,8 @@ ANOMALIES: Final = source_faults.ANOMALIES
 ANOMALIES_WINDOW_MS: Final = source_faults.ANOMALIES_WINDOW_MS
 SERVER_FLOOR: Final = (7, 0)
 
-# the daemon has claimed the stream
-_CLAIMED: Final = ("running", "redis_full", "not_now", "stalled")
+# The states of a source in which the daemon has claimed its stream.
+CLAIMED_STATES: Final = ("running", "redis_full", "not_now", "stalled")
 _START_DAEMON: Final = "start the daemon, then run 'cowboy doctor' again"
 _FIX_REDIS: Final = "fix the check 'redis' first"
 
@@ -243,7 +243,7 @@ def check_ledger_owner(facts: Examined) -> Iterator[Finding]:
             yield _stream_unread(check, facts, stream)
         elif stream.ledger_uuid is None:
             text = "no ledger has served this stream yet"
-            if ours and status is not None and status.get("state") in _CLAIMED:
+            if ours and status is not None and status.get("state") in CLAIMED_STATES:
                 lost = "Redis has lost the source's ledger key"
                 yield unknown(check, lost, "if this persists, see docs/runbooks/storage.md")
             elif ours:

@@ -15,7 +15,7 @@ from corral.core.sqlite import migrations
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.control_socket import ask
 from corral.cowboy.doctor import collect_host, collect_tamq, commands, storage
-from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS
+from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS, CLAIMED_STATES
 from corral.cowboy.doctor.facts import Consumer, DaemonFacts, Examined, RedisFacts, StreamFacts
 from corral.cowboy.domain import pack_id
 from corral.cowboy.engine.store import APPLICATION_ID
@@ -236,8 +236,8 @@ def _with_skipped(
     streams = dict(redis.sources)
     for name, (delivered, pending) in marks.items():
         status = statuses.get(name)
-        # Until a source is running, its last entry may belong to another ledger.
-        if status is None or status["state"] not in ("running", "redis_full", "stalled"):
+        # Until a source has claimed its stream, its last entry may belong to another ledger.
+        if status is None or status["state"] not in CLAIMED_STATES:
             continue
         if delivered is None or pending is None:
             continue
