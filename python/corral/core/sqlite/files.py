@@ -22,6 +22,16 @@ _FULL_SYNCHRONOUS: Final = 2
 _OLDEST: Final = re.compile(r"-- oldest: ([1-9][0-9]*)\n")
 
 
+def _keep_value(value: bytes | None) -> bytes | None:
+    return value
+
+
+# sqlite3 looks for an adapter for each `bytes` and `None` parameter. A search that fails formats
+# and discards an exception, which costs more than the binding. These adapters change no value.
+sqlite3.register_adapter(bytes, _keep_value)
+sqlite3.register_adapter(type(None), _keep_value)
+
+
 @dataclass(frozen=True)
 class Schema:
     """A database's `application_id` (32 bits) and its migrations, in order.
