@@ -206,12 +206,12 @@ class Wire:
         closes the connection.
         """
         connection = self._connection
-        cancellations = _cancellations()
         try:
+            if not connection.is_connected:
+                await self.connect()
             # The client library's pure-Python packing would take a third of the daemon's CPU time.
             packed = b"".join([pack_command(tuple(command)) for command in commands])
-            await connection.send_packed_command(packed, check_health=False)
-            await self._reraise_cancellation(cancellations)
+            await self._send_commands(packed)
             replies: list[Reply] = []
             for _ in commands:
                 try:
@@ -225,6 +225,22 @@ class Wire:
             await connection.disconnect(nowait=True)
             raise
         return replies
+
+    async def _send_commands(self, packed: bytes) -> None:
+        """Write to the open connection within its timeout.
+
+        Before Python 3.12, the client library's own timeout starts a task for each write. That
+        delays the write by an iteration of the event loop, which may wait for a tick to release the
+        GIL. So the timeout is applied here.
+        """
+        connection = self._connection
+        timeout_s = connection.socket_timeout
+        connection.socket_timeout = None
+        try:
+            async with asyncio.timeout(timeout_s):
+                await connection.send_packed_command(packed, check_health=False)
+        finally:
+            connection.socket_timeout = timeout_s
 
     async def _reraise_cancellation(self, cancellations: int) -> None:
         """Re-raise a swallowed cancellation. `cancellations` is their count before the call.

@@ -344,6 +344,17 @@ async def test_a_late_answer_is_not_the_next_ones(backend: Backend) -> None:
         assert await wire.call("GET", "scout:echo:x") == b"1"  # and not the OK of the SET
 
 
+async def test_a_write_that_redis_does_not_read_times_out(one_backend: Backend) -> None:
+    async with House(one_backend, only=("echo",)) as house, house.wire(timeout_s=1.0) as wire:
+        house.supervisor.pause(REDIS)
+        async with asyncio.timeout(TIMEOUT_S):
+            with pytest.raises(Unreachable, match="timed out"):
+                await wire.call("SET", "scout:echo:x", bytes(8 * 1024 * 1024))
+            with pytest.raises(Unreachable, match="Timeout"):  # in the next handshake
+                await wire.call("PING")
+        house.supervisor.resume(REDIS)
+
+
 # --------------------------------------------------------------------------------- errors
 
 
