@@ -191,25 +191,29 @@ class Intake:
 
     def _build_turn(self, entry: bytes, parsed: Parsed, row: int) -> Turn:
         machine = self.machine
-        return Turn(
+        turn = Turn(
             row,
             turn_id(machine.agent, machine.source, self.stream_epoch, entry),
             self.stream_epoch,
             entry,
             parsed.kind,
             machine.batch.now_ms,
-            identity=parsed.identity,
-            cancels=parsed.cancels,
-            sender=parsed.sender,
-            channel=parsed.channel,
-            thread=parsed.thread,
-            message_id=parsed.message_id,
-            traceparent=parsed.traceparent,
-            content=parsed.content,
-            attachments=parsed.attachments,
-            approval=parsed.approval if machine.asks_permission else None,
-            chat=None if machine.echoes else parsed.chat,
         )
+        # As keyword arguments, these would double the cost of creating a turn.
+        turn.identity = parsed.identity
+        turn.cancels = parsed.cancels
+        turn.sender = parsed.sender
+        turn.channel = parsed.channel
+        turn.thread = parsed.thread
+        turn.message_id = parsed.message_id
+        turn.traceparent = parsed.traceparent
+        turn.content = parsed.content
+        turn.attachments = parsed.attachments
+        if machine.asks_permission:
+            turn.approval = parsed.approval
+        if not machine.echoes:
+            turn.chat = parsed.chat
+        return turn
 
     @property
     def expects_answers(self) -> bool:

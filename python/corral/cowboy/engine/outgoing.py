@@ -77,6 +77,10 @@ class Packet:
         work = self.work
         return not (work.acks or work.effects or work.markers)
 
+    def add_ack(self, turn: Turn) -> None:
+        self.work.acks.append(unpack_id(turn.entry))
+        self.acks.append(turn)
+
 
 def routing_fields(turn: Turn) -> list[bytes | str]:
     """Return the producer's routing fields, unchanged."""
@@ -284,23 +288,7 @@ class Outgoing:
             if fetch:
                 self.wake.set()
             return
-        packet = self._start_packet()
-        for entry in turns.loose_acks:
-            if not packet.room:
-                packet = self._start_packet()
-            packet.work.acks.append(unpack_id(entry))
-            packet.room -= 1
-        for turn in turns.acks.values():
-            if not packet.room:
-                packet = self._start_packet()
-            packet.work.acks.append(unpack_id(turn.entry))
-            packet.acks.append(turn)
-            packet.room -= 1
-        for turn in turns.effects.values():
-            if packet.room < 2 or packet.size >= BATCH_BYTES:
-                packet = self._start_packet()
-            self._add_effect(packet, turn)
-            packet.room -= 1
+        packet = self._add_acks_and_effects()
         turns.in_flight.update(turns.acks)
         turns.in_flight.update(turns.effects)
         while turns.stale_keys:
@@ -312,6 +300,35 @@ class Outgoing:
         turns.acks.clear()
         turns.effects.clear()
         self.wake.set()
+
+    def _add_acks_and_effects(self) -> Packet:
+        """Fill new packets, and return the last.
+
+        A turn's acknowledgement shares a packet with its outbox entry. Two packets would often be
+        recorded by two ticks, and each would write the turn's row.
+        """
+        turns = self._engine.machine.turns
+        packet = self._start_packet()
+        for entry in turns.loose_acks:
+            if not packet.room:
+                packet = self._start_packet()
+            packet.work.acks.append(unpack_id(entry))
+            packet.room -= 1
+        for turn in turns.acks.values():
+            if turn.row in turns.effects:
+                continue
+            if not packet.room:
+                packet = self._start_packet()
+            packet.add_ack(turn)
+            packet.room -= 1
+        for turn in turns.effects.values():
+            if packet.room < 2 or packet.size >= BATCH_BYTES:
+                packet = self._start_packet()
+            self._add_effect(packet, turn)
+            if turn.row in turns.acks:
+                packet.add_ack(turn)
+            packet.room -= 1
+        return packet
 
     def _add_progress(self, progress: Mapping[Turn, tuple[bytes, ...]]) -> None:
         """Progress is never recorded or retried, so its script deletes its deduplication key."""

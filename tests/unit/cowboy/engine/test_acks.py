@@ -5,6 +5,7 @@ import pytest
 from corral.cowboy.domain import Ack, Outcome, State
 from corral.cowboy.engine.open_turns import FORGOTTEN_RETRY_MS, RETRY_MS, retry_delay_ms
 from corral.cowboy.streams.connection import NotNow
+from corral.cowboy.streams.consumer import SETTLE_MAX
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 from tests.unit.cowboy.engine.model_redis import Faults
@@ -22,6 +23,22 @@ def test_dispatch_acknowledges_with_the_hand_over() -> None:
     assert model.redis.pending == set()
     assert model.state(entry) is State.DISPATCHED
     model.finish()
+
+
+def test_an_acknowledgement_shares_a_packet_with_its_reply() -> None:
+    model = ModelDeployment(runner="echo")
+    model.settle_all()
+    for _ in range(SETTLE_MAX + 1):
+        model.add()
+    model.read()
+    model.tick()
+    packets = model.driver.outgoing.packets
+    assert len(packets) == 2
+    for packet in packets:
+        assert packet.acks == [turn for turn, _, _ in packet.effects]
+        assert len(packet.work.acks) <= SETTLE_MAX
+    model.settle_all()
+    assert model.redis.pending == set()
 
 
 def test_dispatch_leaves_pending_what_only_waits() -> None:
