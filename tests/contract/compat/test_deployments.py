@@ -79,6 +79,11 @@ def upgrade(shell):
     shutil.copytree(ROOT / "python/corral", package)
 
 
+def roll_back(shell, release):
+    shutil.rmtree(shell.folder / "python/corral")
+    extract_release(release, shell.folder, "python/corral")
+
+
 @contextmanager
 def run_unit(shell):
     """Run the installed unit's command with its variables, until it reports that it is ready."""

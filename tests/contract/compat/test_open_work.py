@@ -1,0 +1,225 @@
+"""A sandboxed service with open work goes from 0.6 to the current code, back, and forward again.
+
+The steps are those of docs/how-to/upgrade.md, except that nobody waits for the work to end.
+"""
+
+import shutil
+from contextlib import AsyncExitStack
+from datetime import UTC, datetime, timedelta
+
+import asyncpg
+import pytest
+
+from corral.cowboy.runner.handoff.commands import NO_OFFER
+from corral.local.servers import wait
+from tests.contract.bridge.ledger.test_timed_retries import DUE
+from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
+from tests.contract.local.kit import WAIT_S, Shell
+from tests.contract.local.test_several_machines import AgentRoom
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.unit.cowboy.runner.turns.conftest import STUB
+
+__all__ = ["shell"]  # a fixture
+
+# The rooms whose requests fail at a usage limit, and how often each has run in the end.
+RUNS = {"due-in-0.6": 2, "unscheduled": 1, "overtaken": 1, "due-later": 2}
+
+
+class Service:
+    """The installed service, its user's shell, and that user's chats."""
+
+    def __init__(self, shell, stack):
+        self.shell = shell
+        self.stack = stack
+        self.work = shell.folder / "work"
+        for name in ("home", "work", "agent"):
+            (shell.folder / name).mkdir()
+        variables = {"HOME": str(shell.folder / "home"), "DECISIONS": "decisions"}
+        self.user = Shell(self.work, shell.env | variables)
+        *python, script = STUB
+        script = shutil.copy(script, shell.folder / "agent")
+        flags = ("--bridge", "--sandbox", f"--sandbox-readable={script}", "--env=DECISIONS")
+        self.install(*flags, "--acp", "--", *python, script, "claude-agent-acp")
+        self.base = self.user.deployment("--bridge")
+        self.person = None
+        self.chats = {}
+        self.conversation = None
+        self.terminal = None
+
+    def install(self, *options):
+        installed = self.user.run("service", "install", *options, status=1)  # nothing starts it
+        assert "service: installed" in installed.stderr
+        self.shell.reserve_ports()
+
+    async def open_chat(self, name):
+        if self.person is None:
+            self.person, _ = await self.stack.enter_async_context(self.user.room())
+        self.chats[name] = await AgentRoom.open(self.person, "scout")
+        return self.chats[name]
+
+    async def open_terminal(self, word):
+        """Add a word to the history of the chat `desk`, and leave the terminal open."""
+        if self.conversation is None:  # it is the only one so far
+            self.conversation = self.user.run("resume", "--list").stdout.split()[0]
+        opening = self.user.terminal("resume", self.conversation)
+        self.terminal = await self.stack.enter_async_context(opening)
+        await self.terminal.shows("stub> ")
+        self.terminal.type(f"echo {word} >>$SESSION; expr 4800 + 15")
+        await self.terminal.shows("4815")
+
+    async def close_terminal(self, farewell):
+        self.terminal.type("exit")
+        await self.terminal.shows(farewell)
+
+    async def query(self, statement, *arguments):
+        ledger = await asyncpg.connect((self.base / "database").read_text())
+        try:
+            return await ledger.fetchval(statement, *arguments)
+        finally:
+            await ledger.close()
+
+    async def wait_for_open_jobs(self, count):
+        statement = "SELECT count(*) = $1 FROM bridge_delegations WHERE terminal_at IS NULL"
+        await wait.until_async(lambda: self.query(statement, count), WAIT_S, f"{count} open jobs")
+
+    def count_runs(self, name):
+        return len((self.work / name).read_text().split())
+
+    async def continue_now(self, name):
+        statement = f"{DUE} AND room_id = $1 RETURNING true"
+        assert await self.query(statement, self.chats[name].room)
+        await wait.until_true(lambda: self.count_runs(name) == 2, WAIT_S, "the continuation")
+        await self.wait_for_open_jobs(0)
+
+    def check_health(self):
+        assert self.user.run("doctor").stdout.endswith(" 0 failed\n")
+
+
+async def ask(chat, text, reply):
+    await chat.say(text)
+    await chat.sees(reply)
+
+
+async def leave_question(service, name):
+    """A command waits behind the question."""
+    chat = await service.open_chat(name)
+    await ask(chat, "run deploy", "**yes**")
+    await chat.say("!mode plan")
+
+
+async def finish_question(service, name):
+    """The agent that asked is gone, so only the answer to a new question counts."""
+    chat = service.chats[name]
+    await chat.sees("It was not approved")
+    await chat.sees("The mode is now **plan**")
+    decisions = service.work / "decisions"
+    assert not decisions.exists() or "allow" not in decisions.read_text()
+
+    asked = await chat.count("**yes**")
+    await chat.say("run deploy")
+
+    async def is_asked_again():
+        return await chat.count("**yes**") > asked
+
+    async def is_allowed():
+        return "allow_once" in await chat.read()  # the whole reply; questions list that option
+
+    await wait.until_async(is_asked_again, WAIT_S, "the question")
+    await chat.say("yes")
+    await wait.until_async(is_allowed, WAIT_S, "the reply")
+    assert decisions.read_text().count("allow") == 1
+    decisions.unlink()
+
+
+async def leave_continuations(service):
+    reset = datetime.now(UTC) + timedelta(hours=2)
+    for name in RUNS:
+        chat = await service.open_chat(name)
+        limit = f"error You hit your session limit, resets {reset:%I:%M%p} (UTC)"
+        await ask(chat, f"sh echo ran >>{name}\n{limit}", "I will continue on")
+
+
+async def leave_work_of_the_release(service):
+    desk = await service.open_chat("desk")
+    await ask(desk, "otter", "otter")
+    await service.open_terminal("wren")
+    await ask(desk, "show history", "open in a terminal")
+    await desk.say("!mode plan\nshow mode")  # 0.6 would give both lines to the model
+    await desk.say("!handoff")
+    await leave_question(service, "upgraded")
+    await service.wait_for_open_jobs(5)
+
+
+async def finish_work_of_the_release(service):
+    await finish_question(service, "upgraded")
+    desk = service.chats["desk"]
+    assert not await desk.count("wren")
+    await ask(desk, "!takeback", "Taken back")
+    await desk.sees("otter\nwren\nshow history")
+    await desk.sees("The mode is now **plan**")
+    await desk.sees(NO_OFFER)
+    await service.close_terminal("The chat took the conversation back")
+    await service.wait_for_open_jobs(0)
+
+
+async def leave_current_work(service):
+    await leave_continuations(service)
+    await service.open_terminal("finch")
+    desk = service.chats["desk"]
+    await desk.say("!mode default\nshow mode")
+    await desk.say("show history")
+    await leave_question(service, "rolled back")
+    await service.wait_for_open_jobs(4)
+
+
+async def finish_current_work(service):
+    await finish_question(service, "rolled back")
+    chats = service.chats
+    assert not await chats["desk"].count("finch")
+    await service.close_terminal("The conversation is back in its chat")
+    # The manual warns of this: 0.6 gives the agent a setting that has a request below it as text.
+    await chats["desk"].sees("finch\n!mode default\nshow history")
+
+    # To 0.6, a continuation is a timed retry.
+    await ask(chats["unscheduled"], "!unschedule all", "Removed schedule")
+    await ask(chats["overtaken"], "show mode", "acceptEdits")
+    await service.continue_now("due-in-0.6")
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("release", ["0.6"])
+async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(release, shell):
+    ready_to_start()
+    async with AsyncExitStack() as stack:
+        service = Service(shell, stack)
+        directory = f"--dir={service.base}"
+        with run_unit(shell):
+            await leave_work_of_the_release(service)
+
+        upgrade(shell)
+        service.install(directory, "--auto-continue", "--mode=acceptEdits")
+        with run_unit(shell):
+            await finish_work_of_the_release(service)
+            service.check_health()
+            await leave_current_work(service)
+
+        roll_back(shell, release)
+        service.install(directory)  # 0.6 drops `auto_continue` from a generated corral.toml
+        with run_unit(shell):
+            await finish_current_work(service)
+            service.check_health()
+
+        upgrade(shell)
+        service.install(directory, "--auto-continue", "--save")
+        with run_unit(shell):
+            await service.chats["overtaken"].sees("because a later request has followed it")
+            await service.continue_now("due-later")
+            service.check_health()
+        assert {name: service.count_runs(name) for name in RUNS} == RUNS
+
+        roll_back(shell, release)
+        refused = service.user.run("service", "install", directory, status=78)
+        assert "auto_continue: there is no such setting" in refused.stderr
+        config = service.base / "corral.toml"
+        config.write_text(config.read_text().replace("auto_continue = true\n", ""))
+        service.install(directory)
