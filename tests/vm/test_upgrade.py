@@ -28,10 +28,15 @@ HOSTS = {
     "0.5": HERE / "upgraded-projects.nix",
     "0.6": HERE / "upgraded-projects.nix",
 }
+# What the host becomes, if it gets a setting that the release lacks.
+UPGRADED_HOSTS = HOSTS | {"0.6": HERE / "upgraded-continuing.nix"}
 OLD = "nix/store/00000000000000000000000000000000-corral-release"
 CERTIFICATE = "/var/lib/tls/certificate.pem"
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
 WAIT_S = 300
+SMITH_IS_IDLE = (
+    "SELECT count(*) = count(terminal_at) FROM bridge_delegations WHERE ghost ~ $$^@smith:$$"
+)
 READ_SETTINGS = "cat /etc/a2a-bridge/settings.json"
 
 
@@ -81,6 +86,16 @@ class Guest:
         self.run(f"systemd-run --unit=phone --setenv=SSL_CERT_FILE={CERTIFICATE} {client}")
         self.machine.wait_for_file("/run/phone.socket")
 
+    def start_working(self, release, *, has_projects):
+        self.machine.wait_for_unit("corral-users.service")
+        if has_projects:
+            self.run(f"cd /srv; {unpushed_work.CREATE_PROJECT}")
+        self.check_release(f"{release}.0", OLD)
+        self.start_phone()
+        self.use_phone("scout before")
+        if has_projects:
+            assert "left" in self.ask_smith(unpushed_work.LEAVE)
+
     def use_phone(self, line):
         output = self.run(f"echo {shlex.quote(line)} | nc -U /run/phone.socket")
         assert output, self.run("journalctl -n 150")
@@ -100,13 +115,13 @@ class Guest:
     def read_smith(self):
         return "\n".join(self.use_phone(f"smith {uuid.uuid4().int}"))
 
-    def leave_requests(self):
+    def leave_requests(self, other_jobs=0):
         """One request waits in Redis, and everything else in the bridge's ledger."""
         self.run("systemctl stop cowboy-scout")
         for text in ("waiting", "queued", "!schedule every 5s tick"):
             self.use_phone(f"--no-wait scout {text}")
         self.deliver("old-build")
-        self.wait_for_open_jobs(4)
+        self.wait_for_open_jobs(other_jobs + 4)
 
     def leave_retry(self):
         """Send no probe after the failure, because `!retry` means the latest request."""
@@ -120,6 +135,33 @@ class Guest:
     def finish_retry(self):
         assert self.query(timed_retry.MAKE_DUE) == "UPDATE 1\n"
         wait.until(lambda: timed_retry.REPLY in self.read_smith(), WAIT_S, "the retry")
+
+    def leave_question(self):
+        """A command waits behind it."""
+        self.use_phone("--no-wait smith run deploy")
+        asking = "SELECT 1 FROM bridge_delegations WHERE asks_approval AND terminal_at IS NULL"
+        wait.until(lambda: self.query(asking), WAIT_S, "the question")
+        self.use_phone("--no-wait smith !mode plan")
+        self.wait_for_open_jobs(2)
+
+    def finish_question(self):
+        wait.until(lambda: self.query(SMITH_IS_IDLE) == "t\n", WAIT_S, "the queued command")
+        posts = self.read_smith()
+        assert posts.count("It was not approved") == 1
+        assert posts.count("The mode is now **plan**") == 1
+
+    def leave_continuation(self):
+        """Send no probe, because a later request cancels it."""
+        reset = self.run("date -u -d '2 hours' +%I:%M%p").strip()
+        self.use_phone(f"--no-wait smith error You hit your session limit, resets {reset} (UTC)")
+        stored = "SELECT 1 FROM bridge_schedules WHERE is_automatic"
+        wait.until(lambda: self.query(stored), WAIT_S, "the continuation")
+
+    def finish_continuation(self):
+        """The request fails again, and the release then leaves the retry to its sender."""
+        assert self.query(timed_retry.MAKE_DUE) == "UPDATE 1\n"
+        wait.until(lambda: "send `!retry at" in self.read_smith(), WAIT_S, "the continuation")
+        assert self.read_smith().count("I will continue on") == 1
 
     def deliver(self, text):
         headers = f"-H 'Authorization: Bearer the-token-of-the-builds' -H 'Idempotency-Key: {text}'"
@@ -144,6 +186,12 @@ class Guest:
         assert self.run(READ_SETTINGS) == settings or not keeps_settings
         assert "reply: SAID" in self.run("corral say --agent scout said")
 
+    def roll_back(self, release):
+        self.wait_for_open_jobs(0)
+        self.run("systemctl stop a2a-bridge")  # 0.3's would wait for the stopped PostgreSQL
+        self.switch(".")
+        self.check_release(f"{release}.0", OLD)
+
     def check_release(self, version, prefix):
         """Every service runs that release, and its `corral doctor` finds no fault."""
         doctor = f"SSL_CERT_FILE={CERTIFICATE} corral doctor --timeout 200"
@@ -164,25 +212,23 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
         pytest.skip(why)
     has_projects = release in list_since("0.4")
     has_retries = release in list_since("0.5")
+    has_open_work = release in list_since("0.6")
     host = render_release(release, tmp_path)
-    host.specialisations["current"] = render(HOSTS[release])
+    host.specialisations["current"] = render(UPGRADED_HOSTS[release])
     scenario = Scenario("upgrade", NONE_YET, {"machine": host}, contained=contained)
     with prepared(scenario, session_seed) as run:
         guest = Guest(run.names()["machine"])
-        guest.machine.wait_for_unit("corral-users.service")
-        if has_projects:
-            guest.run(f"cd /srv; {unpushed_work.CREATE_PROJECT}")
-        guest.check_release(f"{release}.0", OLD)
-        guest.start_phone()
-        guest.use_phone("scout before")
-        if has_projects:
-            assert "left" in guest.ask_smith(unpushed_work.LEAVE)
+        guest.start_working(release, has_projects=has_projects)
         if has_retries:
             guest.leave_retry()
         guest.run("corral backup /var/before-upgrade")
-        guest.leave_requests()
+        if has_open_work:
+            guest.leave_question()
+        guest.leave_requests(other_jobs=2 if has_open_work else 0)
 
         guest.upgrade(keeps_settings=release in list_since("0.6"))
+        if has_open_work:
+            guest.finish_question()
         assert "duplicate" in guest.deliver("old-build")
         guest.deliver("new-build")
         if has_retries:
@@ -200,11 +246,12 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
             guest.use_phone("--no-wait smith !new")
             assert unpushed_work.SHOWN in guest.ask_smith(unpushed_work.SHOW)
         guest.run("corral restore --check /var/before-upgrade")
+        if has_open_work:
+            guest.leave_continuation()
 
-        guest.wait_for_open_jobs(0)
-        guest.run("systemctl stop a2a-bridge")  # 0.3's would wait for the stopped PostgreSQL
-        guest.switch(".")
-        guest.check_release(f"{release}.0", OLD)
+        guest.roll_back(release)
+        if has_open_work:
+            guest.finish_continuation()
         assert guest.count_posts(*words) == [1] * len(words)
         if has_retries:
             posts = guest.ask_smith(unpushed_work.SHOW)

@@ -10,6 +10,7 @@
       "-IS"
       "${../unit/cowboy/runner/turns/stub_agent.py}"
     ];
+    environment.DECISIONS = "/dev/null";
     projects.shop.path = "/srv/shop";
   };
   environment.systemPackages = [ pkgs.git ];
