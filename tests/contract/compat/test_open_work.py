@@ -22,7 +22,7 @@ from tests.unit.cowboy.runner.turns.conftest import STUB
 __all__ = ["shell"]  # a fixture
 
 # The rooms whose requests fail at a usage limit, and how often each has run in the end.
-RUNS = {"due-in-0.6": 2, "unscheduled": 1, "overtaken": 1, "due-later": 2}
+RUNS = {"due-in-0.6": 2, "stopped": 1, "overtaken": 1, "due-later": 2}
 
 
 class Service:
@@ -181,7 +181,7 @@ async def finish_current_work(service):
     await chats["desk"].sees("finch\n!mode default\nshow history")
 
     # To 0.6, a continuation is a timed retry.
-    await ask(chats["unscheduled"], "!unschedule all", "Removed schedule")
+    await ask(chats["stopped"], "!stop", "Cancelled retry")
     await ask(chats["overtaken"], "show mode", "acceptEdits")
     await service.continue_now("due-in-0.6")
 
