@@ -275,11 +275,7 @@ class Bridge:
                 cards = AgentCards(agents)
                 intake, loops = self._build_intake(admission, ledger, rooms, directory, cards)
                 loops.append(self._build_late_watcher(ledger, agents))
-                names = NameRefresh(
-                    ledger, directory, list(rooms.options.ghosts), self.replica.active.is_set
-                )
-                app = intake.application()
-                app.router.add_post(REFRESH_PATH, names.handle)
+                app = self._build_application(intake, ledger, rooms, directory)
                 async with self._serve_webhooks(ledger, rooms, directory) as upkeep:
                     with contextlib.closing(activity):
                         await self._run_loops(stop, self._coordinator, app, loops + upkeep)
@@ -325,6 +321,15 @@ class Bridge:
         webhooks.prompt_limits = self._rules.prompt_max_bytes
         async with webhooks.listen():
             yield [webhooks.run]
+
+    def _build_application(
+        self, intake: server.Intake, ledger: Ledger, rooms: MatrixRooms, directory: RoomDirectory
+    ) -> web.Application:
+        ghosts = list(rooms.options.ghosts)
+        names = NameRefresh(ledger, directory, ghosts, self.replica.active.is_set)
+        app = intake.application()
+        app.router.add_post(REFRESH_PATH, names.handle)
+        return app
 
     def _build_scheduler(
         self, notices: RoomNotices, addressing: Addressing, admission: LedgerAdmission
