@@ -28,7 +28,7 @@ deployment_option = click.option(
     "--dir",
     "deployment",
     type=click.Path(path_type=Path, file_okay=False),
-    help="The directory of a `corral up`, instead of the NixOS host.",
+    help="The directory of a `corral up`. Leave it out for a NixOS host.",
 )
 
 
