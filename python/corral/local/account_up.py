@@ -14,9 +14,6 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-import aiohttp
-
-from corral.bridge.account.discovery import LOOPBACK_HOSTS, check_homeserver, discover_homeserver
 from corral.bridge.account.doctor import check_accounts
 from corral.bridge.account.problems import ADVICE
 from corral.bridge.diagnosis.spellings import check_spellings, find_doubtful
@@ -86,10 +83,12 @@ def has_been_ready(directory: Path) -> bool:
 
 async def check_first_start(stack: BridgeStack, *, is_service: bool = False) -> None:
     """Fail before anything starts if a new account lacks its secret or its homeserver."""
+    from corral.bridge.account import discovery  # it loads aiohttp, which only accounts need
+
     settings = stack.settings
     known = _read_record(stack.base)
     url = urlsplit(settings.homeserver_url)
-    if url.scheme == "http" and url.hostname not in LOOPBACK_HOSTS:
+    if url.scheme == "http" and url.hostname not in discovery.LOOPBACK_HOSTS:
         _warn(f"{settings.homeserver_url} has no HTTPS, so passwords and tokens travel unencrypted")
     new = [agent for agent in settings.agents.values() if agent.account not in known]
     if is_service and len(new) < len(settings.agents):
@@ -99,9 +98,9 @@ async def check_first_start(stack: BridgeStack, *, is_service: bool = False) -> 
     if not new:
         return
     if not settings.homeserver_url:
-        await discover_homeserver(settings.server_name)
+        await discovery.discover_homeserver(settings.server_name)
     else:
-        await check_homeserver(settings.homeserver_url)
+        await discovery.check_homeserver(settings.homeserver_url)
 
 
 def _check_secret_file(path: Path | None) -> None:
@@ -280,6 +279,8 @@ def _locate_ledger(stack: BridgeStack) -> Target:
 
 async def _fetch_json(url: str) -> dict[str, Any]:
     """Return the object in a response of any status, or an empty one."""
+    import aiohttp
+
     timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
     try:
         async with aiohttp.ClientSession(timeout=timeout) as http, http.get(url) as response:

@@ -11,7 +11,6 @@ import sys
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from corral.bridge.a2a import card_checks
 from corral.bridge.a2a.target import Target
 from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Finding, is_healthy
@@ -58,6 +57,8 @@ def _list_targets(settings: BridgeSettings, names: Collection[str]) -> list[Targ
 
 async def _check_a2a(target: Target) -> str:
     """Return a warning, or an empty text if the server can be used."""
+    from corral.bridge.a2a import card_checks  # it loads aiohttp
+
     problem = f"agent {target.agent}: cannot use the A2A server at {_hide_query(target.url)}"
     try:
         async with asyncio.timeout(TIMEOUT_S):

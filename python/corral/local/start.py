@@ -1,22 +1,25 @@
-"""Start the parts of a deployment in order, print how to use them, and stop them at the end."""
+"""Start the parts of a deployment, print how to use them, and stop them at the end."""
 
 import asyncio
 import shlex
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from corral.local import account_up, cross_signing, hints, reachability, take_over
+from corral.local.servers.preloading import hold_program
 from corral.local.servers.supervisor import Supervisor
-from corral.local.stack import agent_host, trial_room
+from corral.local.stack import agent_host, invitations
 from corral.local.stack.bridge import (
+    AGENT,
     BRIDGE,
     PERSON,
     POSTGRES,
     START_TIMEOUT_S,
+    SYNAPSE,
     BridgeStack,
     Options,
 )
@@ -85,16 +88,17 @@ async def _serve(parts: Parts, mode: Mode) -> None:
     bridge = parts.bridge
     agents = parts.agents
     is_plain = not (bridge or parts.remote)
-    if bridge:
-        await _prepare_bridge(bridge, mode)
-    if agents:
-        await _start_agents(agents, parts.processes, is_plain=is_plain)
     is_receiving = True
     is_new = False
     if bridge:
-        is_receiving = await _start_bridge(bridge, mode)
-        if bridge.options.has_synapse:
+        await _prepare_bridge(bridge, mode)
+        is_receiving = await _start_bridge(bridge, parts, mode)
+        if bridge.options.has_synapse and not invitations.are_all_invited(bridge):
+            from corral.local.stack import trial_room  # it loads aiohttp, which a restart avoids
+
             is_new = await trial_room.set_up(bridge)
+    elif agents:
+        await _start_agents(agents, parts.processes, is_plain=is_plain)
     await reachability.warn_of_unreachable(
         agents.own_agents if agents else {},
         bridge.settings if bridge else None,
@@ -143,21 +147,70 @@ async def _prepare_bridge(stack: BridgeStack, mode: Mode) -> None:
     await asyncio.to_thread(stack.postgres.prepare, durable=True)
 
 
-async def _start_bridge(stack: BridgeStack, mode: Mode) -> bool:
-    """Return whether every agent can receive messages."""
+async def _start_bridge(stack: BridgeStack, parts: Parts, mode: Mode) -> bool:
+    """Start all processes. Return whether every agent can receive messages."""
     status = {} if stack.options.has_synapse else account_up.watch_logins(stack)
     watch = PortWatch.from_stack(stack)
-    for name in stack.processes:
-        _print_starting(name)
-        if name == BRIDGE:
-            await cross_signing.apply_plan(stack.base)
-        await watch.start(name, stack.start)
-        if name == POSTGRES:
-            await take_over.apply_request(stack.base, stack.postgres.dsn("bridge"))
+    # The bridge runs last. It would count a server that is still starting as an outage.
+    with hold_program(stack.supervisor, BRIDGE, _list_bridge_modules(stack)):
+        await _start_dependencies(stack, parts, watch)
+        _print_starting(BRIDGE)
+        await cross_signing.apply_plan(stack.base)
+        await watch.check()
+    await watch.start(BRIDGE, stack.start)
     if stack.options.has_synapse:
         await account_up.warn_of_spellings(stack)
         return True
     return await account_up.check_logins(stack, status, is_service=mode.is_service)
+
+
+def _list_bridge_modules(stack: BridgeStack) -> list[str]:
+    modules = ["corral.core.logs", "corral.bridge.service"]
+    if stack.settings.encryption:
+        modules += ["corral.bridge.encryption.rooms", "corral.bridge.encryption.service"]
+    return modules
+
+
+async def _start_dependencies(stack: BridgeStack, parts: Parts, watch: PortWatch) -> None:
+    """Start everything that the bridge needs, at the same time where possible.
+
+    The bridge's process, whose program must be held, imports its code meanwhile.
+    """
+
+    async def start_in_order(*names: str) -> None:
+        for name in names:
+            if name not in stack.processes:
+                continue
+            _print_starting(name)
+            await watch.start(name, stack.start)
+            if name == POSTGRES:
+                await take_over.apply_request(stack.base, stack.postgres.dsn("bridge"))
+
+    async def start_agents() -> None:
+        await start_in_order(AGENT)
+        if parts.agents:
+            await _start_agents(parts.agents, parts.processes, is_plain=False)
+        # Synapse takes longest. Any earlier, the bridge's imports would take its share of the CPU.
+        stack.supervisor.launch(BRIDGE)
+
+    if not stack.options.has_synapse:
+        stack.supervisor.launch(BRIDGE)
+    if stack.options.synapse_database == "postgres":
+        steps = [start_in_order(POSTGRES, SYNAPSE)]
+    else:
+        steps = [start_in_order(SYNAPSE), start_in_order(POSTGRES)]
+    await _run_together([*steps, start_agents()])
+
+
+async def _run_together(steps: Sequence[Coroutine[Any, Any, None]]) -> None:
+    """The first error cancels the other steps. Unlike a `TaskGroup`, this raises it unwrapped."""
+    tasks = [asyncio.create_task(step) for step in steps]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
 
 
 def _print_starting(names: str) -> None:

@@ -115,6 +115,19 @@ def test_a_start_warns_of_dead_servers_and_fails_if_its_port_is_taken(shell, rea
         assert f"port {port}, which bridge needs, is in use" in process.stderr.read()
 
 
+@pytest.mark.suite("ci")
+def test_ctrl_c_while_the_servers_start_leaves_no_process(shell, state):
+    with shell.start("up", "--dir", str(state), "--bridge", "--", "rev") as process:
+        until((state / "agents" / "pids" / "gateway").exists, WAIT_S, "the gateway's process")
+        process.send_signal(signal.SIGINT)
+        assert process.wait(WAIT_S) == 0
+        assert f"everything is kept in {state}" in process.stderr.read()
+    pids = [file.read_text() for file in state.glob("**/pids/*")]
+    assert len(pids) >= 5
+    assert not [pid for pid in pids if os.access(f"/proc/{pid}", os.F_OK)]
+    assert not left_behind(str(state))
+
+
 def test_an_unknown_process_is_refused(shell):
     error = shell.run("up", "postgres", status=64).stderr
     assert "no process postgres; there are: redis runner daemon" in error

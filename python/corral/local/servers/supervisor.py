@@ -93,6 +93,7 @@ class Service:
     wanted: bool = False
     paused: bool = False
     killed_pids: set[int] = field(default_factory=set)
+    stdin: int = asyncio.subprocess.DEVNULL
 
     @property
     def running(self) -> bool:
@@ -137,6 +138,12 @@ class Supervisor:
 
     async def start(self, *names: str, timeout_s: float = 30.0) -> None:
         """Start services, and wait for those that have a readiness check."""
+        self.launch(*names)
+        for name in names:
+            await self.ready(name, timeout_s)
+
+    def launch(self, *names: str) -> None:
+        """Start the services that are not running yet, without waiting for them."""
         for name in names:
             service = self.services[name]
             if service.keeper is None or service.keeper.done():
@@ -144,8 +151,6 @@ class Supervisor:
                 service.keeper = asyncio.create_task(
                     self._keep_running(service), name=f"keep {name}"
                 )
-        for name in names:
-            await self.ready(name, timeout_s)
 
     async def ready(self, name: str, timeout_s: float = 30.0) -> None:
         """Wait until a service runs and passes its readiness check, if it has one."""
@@ -236,7 +241,7 @@ class Supervisor:
                 *tethered(list(argv)),
                 cwd=service.directory,
                 env=dict(service.environment),
-                stdin=asyncio.subprocess.DEVNULL,
+                stdin=service.stdin,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,

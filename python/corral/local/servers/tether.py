@@ -9,7 +9,6 @@ import ctypes
 import os
 import signal
 import sys
-from pathlib import Path
 
 PR_SET_PDEATHSIG = 1
 SAME_USER = "-"
@@ -22,7 +21,7 @@ def tethered(argv: list[str], user: tuple[int, int] | None = None) -> list[str]:
     and gid to run as, which only root may set.
     """
     who = SAME_USER if user is None else f"{user[0]}:{user[1]}"
-    return [sys.executable, "-S", "-E", str(Path(__file__)), str(os.getpid()), who, *argv]
+    return [sys.executable, "-S", "-E", __file__, str(os.getpid()), who, *argv]
 
 
 def main(argv: list[str]) -> None:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import quote
 
 import asyncpg
@@ -26,7 +26,6 @@ from corral.core.errors import ConfigError
 from corral.core.http import proxies
 from corral.core.settings import load
 from corral.local.servers import config_files, synapse, wait
-from corral.local.servers.matrix_client import MatrixError, Person
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.redis import write_private
@@ -38,6 +37,9 @@ from corral.local.stack.gateway import responds
 from corral.local.stack.operator_env import write_exports
 from corral.local.stack.own_agent import OwnAgent
 from corral.programs import NETWORK_FILE
+
+if TYPE_CHECKING:  # it loads aiohttp, which a restart avoids
+    from corral.local.servers.matrix_client import Person
 
 POSTGRES: Final = "postgres"
 SYNAPSE: Final = "synapse"
@@ -356,11 +358,13 @@ class BridgeStack:
     def ghosts(self) -> list[str]:
         return [ghost_of(self.settings.localpart(agent)) for agent in self.settings.agents]
 
-    async def person(self, localpart: str = PERSON) -> Person:
+    async def person(self, localpart: str = PERSON) -> "Person":
         """Log in with the directory's password, registering if needed.
 
         Enter the result to use it.
         """
+        from corral.local.servers.matrix_client import MatrixError, Person
+
         person = Person(self.homeserver.url, localpart)
         async with person:
             try:
@@ -371,11 +375,13 @@ class BridgeStack:
                 await person.login(self.facts["password"])
         return person
 
-    async def room(self, person: Person) -> str:
+    async def room(self, person: "Person") -> str:
         """Return the person's room with the ghosts, creating it on first use.
 
         Wait for the ghosts to join, because the bridge does not receive earlier messages.
         """
+        from corral.local.servers.matrix_client import MatrixError
+
         alias = room_alias(person.localpart)
         try:
             entry = await person.call("GET", f"/directory/room/{quote(alias)}")
@@ -392,7 +398,7 @@ class BridgeStack:
         await self.joined(person, room_id)
         return room_id
 
-    async def joined(self, person: Person, room_id: str, *ghosts: str) -> None:
+    async def joined(self, person: "Person", room_id: str, *ghosts: str) -> None:
         """Waits until the ghosts (all, when none is named) are in the room."""
         wanted = ghosts or self.ghosts
         await wait.until_async(

@@ -1,5 +1,6 @@
 """Configure and start the gateway of a local deployment."""
 
+import asyncio
 import json
 import os
 import secrets
@@ -9,9 +10,8 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
-import aiohttp
-
 from corral.core.chat.commands import HANDOFF, PROJECT, TAKEBACK, AgentKind
+from corral.core.http import probe
 from corral.cowboy.config import AcpRunner, ExecRunner, Runner, parse_sources
 from corral.cowboy.system_prompt import is_chat_agent
 from corral.cowboy.vendors.registry import find_handoff_program
@@ -118,13 +118,6 @@ class Front:
 
 async def responds(url: str, socket: Path | None = None) -> bool:
     """Whether a GET, optionally through a Unix socket, gets status 200."""
-    connector = aiohttp.UnixConnector(str(socket)) if socket else None
-    timeout = aiohttp.ClientTimeout(total=5)
-    try:
-        async with (
-            aiohttp.ClientSession(connector=connector, timeout=timeout) as http,
-            http.get(url) as response,
-        ):
-            return response.status == 200
-    except (aiohttp.ClientError, OSError):
-        return False
+    unix_socket = str(socket) if socket else None
+    response = await asyncio.to_thread(probe.fetch, url, unix_socket=unix_socket)
+    return response.status == 200

@@ -5,7 +5,6 @@ each agent is invited once, and no failure here stops the deployment.
 """
 
 import hmac
-import json
 import secrets
 import sys
 from collections.abc import AsyncIterator
@@ -21,27 +20,25 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import SERVER_TROUBLE, TROUBLE, MatrixError, Person
 from corral.local.servers.ports import LOOPBACK
 from corral.local.servers.redis import write_private
+from corral.local.stack import invitations
 from corral.local.stack.bridge import PERSON, SERVER_NAME, SYNAPSE, BridgeStack, room_alias
 
 TOKEN_FILE: Final = "access_token"  # noqa: S105
-RECORD_FILE: Final = "invited.json"
+RECORD_FILE: Final = invitations.RECORD_FILE
 ADMIN_API: Final = "/_synapse/admin/v1"
 JOIN_TIMEOUT_S: Final = 60.0
 
 
 async def set_up(stack: BridgeStack) -> bool:
     """Invite the agents that are new. Return whether this created the account."""
-    file = stack.base / SYNAPSE / RECORD_FILE
-    database = stack.options.synapse_database
     created = False
     try:
-        record = files.read_config(file) if file.exists() else {}
-        invited = record.get(database, [])
+        invited = invitations.list_invited(stack)
         if new := [ghost for ghost in stack.ghosts if ghost not in invited]:
             if not invited:
                 created = await _create_account(stack)
             await _invite_once(stack, new, may_create=not invited)
-            write_private(file, json.dumps(record | {database: invited + new}))
+            invitations.record_invited(stack, invited + new)
     except (CorralError, *TROUBLE) as error:
         _warn(error)
     return created
