@@ -14,7 +14,14 @@ from typing import Any, ClassVar, Final, NamedTuple
 import click
 
 from corral import __version__
-from corral.core.cli import EXIT_INTERRUPTED, EXIT_UNHEALTHY, Output, ProgramGroup, json_option
+from corral.core.cli import (
+    EXIT_INTERRUPTED,
+    EXIT_UNHEALTHY,
+    Output,
+    ProgramGroup,
+    defer_garbage_collection,
+    json_option,
+)
 from corral.core.diagnosis.listing import PAGE_MAX, State
 from corral.overview import ANSWER_S, backup_commands
 from corral.overview.dismissals import locate_file
@@ -62,6 +69,7 @@ class LocalCommand(click.Command):
         return args
 
     def invoke(self, ctx: click.Context) -> Any:
+        defer_garbage_collection()
         path = "demo.main" if self.name == "demo" else f"local.{self.name}"
         module = importlib.import_module(f"corral.{path}")
         return getattr(module, "run_program", module.main)(ctx.args)
@@ -115,9 +123,11 @@ def status(output: Output, chosen: tuple[Path, ...], within_s: float, watch: boo
       corral status --watch
       corral status --json
     """
+    defer_garbage_collection()
     chosen = _choose_directories(chosen)
     if not watch:
-        return _print_table(output, _query_services("status", chosen, within_s), every=True)
+        lines = _query_services("status", chosen, within_s, may_fork=True)
+        return _print_table(output, lines, every=True)
     while True:
         lines = _query_services("status", chosen, within_s)
         if not output.as_json:
@@ -417,13 +427,12 @@ def _list_stopped(directories: Sequence[Path]) -> list[Path]:
     return [directory for directory in directories if is_stopped(directory)]
 
 
-def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
+def _query_services(
+    command: str, chosen: Sequence[Path], within_s: float, *, may_fork: bool = False
+) -> list[Any]:
     """Query all configured services. Raises `UnavailableError` if there are none."""
-    import asyncio
-
-    from corral import programs
     from corral.local.lookup import explain_stopped
-    from corral.overview import egress, host, public, units
+    from corral.overview import forks
     from corral.overview.lines import Line, lines_of
 
     stopped = {directory: explain_stopped(directory) for directory in _list_stopped(chosen)}
@@ -435,28 +444,27 @@ def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> li
     if stopped and not others:
         return stopped_lines
     here, variables, _, of_modules = _find_services(others)
-
-    async def ask_all() -> list[Line]:
-        answers = await asyncio.gather(
-            *(
-                programs.query(program, getattr(program, command), variables, within_s)
-                for program in here
-            )
-        )
-        lines = []
-        for program, responses in zip(here, answers, strict=True):
-            lines += lines_of(program.name, responses)
-        return lines
-
-    local_lines: list[Line] = []
+    lines = stopped_lines
     if command == "doctor":
         if of_modules:
-            local_lines += units.check_units(variables, within_s)
-            local_lines += host.check_secrets(variables, within_s)
-            local_lines += public.check_public(variables, within_s)
-            local_lines += egress.check_egress(variables, within_s)
-        local_lines += _check_settings(others, variables)
-    return stopped_lines + local_lines + asyncio.run(ask_all())
+            lines += _check_host(variables, within_s)
+        lines += _check_settings(others, variables)
+    asked = [(program, question) for program in here for question in getattr(program, command)]
+    answers = forks.query_all(asked, variables, within_s, may_fork=may_fork)
+    for (program, _), answer in zip(asked, answers, strict=True):
+        lines += lines_of(program.name, [answer])
+    return lines
+
+
+def _check_host(variables: Mapping[str, str], within_s: float) -> list[Any]:
+    from corral.overview import egress, host, public, units
+
+    return [
+        *units.check_units(variables, within_s),
+        *host.check_secrets(variables, within_s),
+        *public.check_public(variables, within_s),
+        *egress.check_egress(variables, within_s),
+    ]
 
 
 def _check_settings(directories: Sequence[Path], variables: Mapping[str, str]) -> list[Any]:

@@ -183,9 +183,14 @@ async def start(
         stdin=stdin,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.DEVNULL,
-        env={**variables, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)},
+        env=add_import_path(variables),
         limit=ANSWER_MAX_BYTES,
     )
+
+
+def add_import_path(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment in which a program finds the same modules as this process."""
+    return {**variables, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 
 
 def cannot_run(program: Program, question: Question, error: Exception) -> Answer:
