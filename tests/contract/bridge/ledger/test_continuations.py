@@ -4,6 +4,7 @@ import asyncio
 import random
 import time
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
@@ -19,6 +20,8 @@ pytestmark = pytest.mark.suite("ci")
 HOUR_MS = 3_600_000
 IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
 NOTICE = "SELECT primary_event_id FROM bridge_delegations WHERE event_id = $1"
+ATTEMPTS = """SELECT job_id, retried_by FROM bridge_delegations
+               WHERE event_id = $1 OR retry_events = ARRAY[$1] ORDER BY seq"""
 DONE = "Finished: ran `make`. There may be more."
 
 
@@ -210,15 +213,18 @@ async def test_a_failure_is_repeated_once_if_a_manual_retry_races_it(chat, seed,
         request = await chat.write(f"@scout fail kill {step}")
         await chat.outcome(request)
         await chat.ledger.execute("UPDATE bridge_delegations SET continuations = 1")
-        notice = await chat.ledger.fetchval(NOTICE, request)
         await chat.ledger.execute(DUE)
-        if rng.random() < 0.5:
+        if step == 3:
+            await make_due(chat)  # the continuation wins, and fails too
+        elif rng.random() < 0.5:
             await chat.start(room_rate_per_min=0)  # the scheduler's first pass is at once
         await chat.ask("!retry", ALICE, ROOM, **reply(request))
         await chat.write("!stop")
         await chat.wait_for_row(f"SELECT ({ACTIVE}) = 0")
         await chat.wait_for_row(IDLE)
-        assert chat.prompts.count(f"fail kill {step}") <= 2, notice
-        assert await chat.ledger.fetchval(
-            "SELECT count(*) = 1 FROM bridge_delegations WHERE retry_events = ARRAY[$1]", request
-        )
+        # If the continuation has failed by then, `!retry` repeats that second failure.
+        first, *repeats = await chat.ledger.fetch(ATTEMPTS, request)
+        assert len(repeats) in (1, 2)
+        for failed, repeat in pairwise([first, *repeats]):
+            assert failed["retried_by"] == repeat["job_id"]
+        assert chat.prompts.count(f"fail kill {step}") <= 1 + len(repeats)
