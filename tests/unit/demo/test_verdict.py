@@ -63,6 +63,14 @@ def test_the_messages_of_an_unfinished_run_are_open_and_not_lost(check):
     assert "the run did not finish" in render(reports.page)
 
 
+@pytest.mark.parametrize(("unfinished", "verdict"), [("still working", "INCOMPLETE"), ("", "FAIL")])
+def test_a_leftover_process_fails_only_a_finished_run(check, unfinished, verdict):
+    evidence = clean()
+    evidence.inbound.unfinished = unfinished
+    evidence.inbound.leftovers = replace(evidence.inbound.leftovers, processes=["7 runner"])
+    assert check(evidence).verdict[0] == verdict
+
+
 def test_the_same_messages_are_lost_if_every_service_is_idle(check):
     reports = check(without_three_replies(""))
     assert reports.verdict[0] == "FAIL"

@@ -165,7 +165,8 @@ def check_leftovers(case: Case) -> Iterator[Violation]:
     for line in left.acl_log:
         yield Violation("acl_log", (), line)
     for line in left.processes:
-        yield Violation("left_behind", (line,), "a process outlived its runner")
+        # An unfinished run may stop a starting runner, whose child still reads the settings.
+        yield Violation("left_behind", (line,), "a process outlived its runner", provisional=True)
     for line in left.ledger_faults:
         yield Violation("ledger_fault", (), line)
 
