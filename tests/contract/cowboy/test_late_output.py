@@ -200,7 +200,7 @@ async def test_commands_outlive_the_idle_stop_and_other_channels(house, start, s
     ("source", "message", "reason"),
     [
         ("echo", None, b"its limit is 4 seconds"),
-        ("a2a", "/clear", b"the agent was shut down"),
+        pytest.param("a2a", "/clear", b"the agent was shut down", marks=pytest.mark.suite("ci")),
         ("a2a", "crash", b"the agent exited"),
     ],
 )

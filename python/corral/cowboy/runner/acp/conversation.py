@@ -397,6 +397,9 @@ class Conversation:
                 await self.cancel(ends_commands=self.current.is_running)
             task.cancel()
             await asyncio.wait([task])
+        if stopped_because and not self.has_exited and self.processes.has_commands():
+            # The agent would take their end for a result, and report on it.
+            self.late.ignore_updates()
         await self.processes.end_commands()
         await self.connection.close()
         self.late.close(stopped_because)

@@ -70,6 +70,7 @@ class LateOutput:
         self._began_s: float | None = None  # of the message in progress
         self._commands_until_s = 0.0  # infinite while commands run, and then the end of the grace
         self._open_tools: set[str] = set()
+        self._ignores_updates = False
         self._timer: asyncio.TimerHandle | None = None
         self._silent = asyncio.Event()
         self._silent.set()
@@ -129,8 +130,14 @@ class LateOutput:
         self._scan(REPORT_GRACE_S)
         self._update_reservation()
 
+    def ignore_updates(self) -> None:
+        """Keep the output so far, but add nothing to it before `close`."""
+        self._ignores_updates = True
+
     def update(self, update: dict[str, Any]) -> None:
         """Apply a `session/update` that belongs to no prompt."""
+        if self._ignores_updates:
+            return
         self.transcript.update(update)
         kind = update.get("sessionUpdate")
         tool = str(update.get("toolCallId"))
