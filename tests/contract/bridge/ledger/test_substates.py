@@ -85,16 +85,18 @@ async def wait_through_outage(chat):
     queued = await chat.write("queued 0 x", room=DIRECT)
     await wait_for_job(chat, queued, "wait_cause = 'busy'")
     link.is_cut = True
-    unsent = await chat.write("reply x", room=room)
-    for job in (asking, queued, unsent):
+    for job in (asking, queued):
         await wait_for_job(chat, job, "wait_cause = 'reconnect'")
 
-    # The agent's other jobs still count as disconnected when it returns.
-    await chat.start(**FAST | {"retry_max_s": 600}, concurrency=1)
+    # Postponed, these two leave the only worker to a later job, and still count as disconnected
+    # when the agent returns.
+    await chat.stop()
     await chat.ledger.execute(
         "UPDATE bridge_delegations SET due_at = now() + interval '5 min' WHERE task_id IS NOT NULL"
     )
-    await wait_for_job(chat, queued, "lease_owner IS NULL")
+    await chat.start(**FAST | {"retry_max_s": 600}, concurrency=1, room_rate_per_min=0)
+    unsent = await chat.write("reply x", room=room)
+    await wait_for_job(chat, unsent, "wait_cause = 'reconnect'")
     link.is_cut = False
     await wait_for_job(chat, unsent, "wait_cause = 'workers'")
 
