@@ -3,13 +3,14 @@
 import asyncio
 import shlex
 import sys
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
 from corral.local import account_up, cross_signing, hints, reachability, take_over
+from corral.local.servers import wait
 from corral.local.servers.preloading import hold_program
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import agent_host, invitations
@@ -199,18 +200,7 @@ async def _start_dependencies(stack: BridgeStack, parts: Parts, watch: PortWatch
         steps = [start_in_order(POSTGRES, SYNAPSE)]
     else:
         steps = [start_in_order(SYNAPSE), start_in_order(POSTGRES)]
-    await _run_together([*steps, start_agents()])
-
-
-async def _run_together(steps: Sequence[Coroutine[Any, Any, None]]) -> None:
-    """The first error cancels the other steps. Unlike a `TaskGroup`, this raises it unwrapped."""
-    tasks = [asyncio.create_task(step) for step in steps]
-    try:
-        await asyncio.gather(*tasks)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+    await wait.run_together([*steps, start_agents()])
 
 
 def _print_starting(names: str) -> None:

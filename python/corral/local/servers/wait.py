@@ -5,8 +5,8 @@ Each wait has a description, which appears in its timeout error.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, TypeVar
 
 from corral.core.errors import CorralError
 
@@ -98,3 +98,14 @@ async def at(mono_s: float) -> None:
 def _timeout_error(what: str, timeout_s: float, last: object) -> WaitTimeoutError:
     seen = "" if last is None or last is False else f"; last seen: {last!r:.200}"
     return WaitTimeoutError(f"waited {timeout_s:g} s for {what}{seen}")
+
+
+async def run_together(steps: Sequence[Coroutine[Any, Any, object]]) -> None:
+    """The first error cancels the other steps. Unlike a `TaskGroup`, this raises it unwrapped."""
+    tasks = [asyncio.create_task(step) for step in steps]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)

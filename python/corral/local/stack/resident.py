@@ -5,12 +5,11 @@ Configuring and starting a deployment needs the services' models and clients, wh
 It keeps its pid, its children and its lock.
 """
 
-import asyncio
 import json
 import os
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -46,21 +45,16 @@ class Resident:
         lifecycle.announce(self.directory, self.default_agent)
         print(self.greeting, flush=True)
         Notifier.from_environment().ready()
-        tasks = [asyncio.create_task(self.console.serve()), asyncio.create_task(self._rotate())]
+        steps: list[Coroutine[Any, Any, object]] = [self.console.serve(), self._rotate()]
         address = self.directory / account_status.SOCKET_FILE
         for supervisor in self.supervisors:
-            tasks.append(asyncio.create_task(lifecycle.print_events(supervisor)))
-            tasks.append(asyncio.create_task(supervisor.failure()))
+            steps.append(lifecycle.print_events(supervisor))
+            steps.append(supervisor.failure())
             services = supervisor.services.values()
             notified = [service.environment.get(account_status.VARIABLE) for service in services]
             if str(address) in notified:
-                tasks.append(asyncio.create_task(account_status.print_changes(address)))
-        try:
-            await asyncio.gather(*tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+                steps.append(account_status.print_changes(address))
+        await wait.run_together(steps)
 
     async def _rotate(self) -> None:
         while True:
