@@ -5,7 +5,6 @@ so ordinary messages cause no request.
 """
 
 import asyncio
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from corral.bridge.matrix import portals
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.portals import Portal
+from corral.bridge.matrix.room_cache import RoomCache
 from corral.bridge.matrix.room_names import RoomNames
 from corral.bridge.matrix.room_state import find_content
 from corral.bridge.matrix.time_zones import TimeZones
@@ -54,46 +54,33 @@ class Room:
         return bool(self.ghosts) and self.members_min <= len(self.ghosts) + 1
 
 
-@dataclass(slots=True)
-class _Entry:
-    read_at_s: float
-    room: Room | None = None  # None while it is being read
-
-
 class RoomDirectory:
     """Room state as the ghosts see it."""
 
     def __init__(self, client: "MatrixRooms") -> None:
         self._client = client
         self._ghosts = {client.user_id(ghost): ghost for ghost in client.options.ghosts}
-        self._entries: dict[str, _Entry] = {}
+        self._cache: RoomCache[Room] = RoomCache(ROOMS_MAX)
         self.names = RoomNames(client)
         self.time_zone = TimeZones(client).get
         self.members_changed = asyncio.Event()  # in a room that may be a direct chat
         self.member_watchers = [self.members_changed]  # each loop clears its own event
 
     async def get(self, room_id: str, max_age_s: float = MAX_AGE_S) -> Room | Problem:
-        entry = self._entries.get(room_id)
-        now_s = time.monotonic()
-        if entry and entry.room and now_s - entry.read_at_s < max_age_s:
-            return entry.room
-        # The entry is added first: an invalidation during the read then discards the result.
-        self.invalidate(room_id)
-        entry = _Entry(now_s)
-        self._entries[room_id] = entry
-        if len(self._entries) > ROOMS_MAX:
-            oldest = next(iter(self._entries))
-            self.invalidate(oldest)
+        cached = self._cache.get(room_id, max_age_s)
+        if cached is not None:
+            return cached
+        entry = self._cache.add_entry(room_id)
         room = await self._read(room_id)
         if isinstance(room, Room):
-            entry.room = room
+            entry.value = room
         return room
 
     def invalidate(self, room_id: str) -> None:
-        self._entries.pop(room_id, None)
+        self._cache.invalidate(room_id)
 
     def clear(self) -> None:
-        self._entries.clear()
+        self._cache.clear()
         self.names.clear()
 
     def observe(self, event: Mapping[str, Any]) -> None:
@@ -101,17 +88,17 @@ class RoomDirectory:
         room_id = as_id(event.get("room_id")) or ""
         self.names.invalidate(room_id)
         kind = event.get("type")
-        entry = self._entries.get(room_id)
-        if entry and entry.room and kind == "m.room.power_levels":
-            entry.room.speakers.clear()
+        room = self._cache.get(room_id)
+        if room and kind == "m.room.power_levels":
+            room.speakers.clear()
         if kind not in _OBSERVED:
             return
         person = kind == "m.room.member" and as_id(event.get("state_key")) not in self._ghosts
-        if person and entry and entry.room:
+        if person and room:
             # A `join` may only change a name, so it is not counted: this stays a lower bound.
             if as_dict(event, "content").get("membership") != "join":
-                entry.room.members_min -= 1
-            if entry.room.members_min > DIRECT_MEMBERS and not entry.room.has_one_person:
+                room.members_min -= 1
+            if room.members_min > DIRECT_MEMBERS and not room.has_one_person:
                 return
         self.invalidate(room_id)
         if kind == "m.room.member":
