@@ -22,8 +22,9 @@ with subtest("everything is up; the client keeps its record elsewhere"):
 with subtest("full: Redis refuses or ends, and says so"):
     room = "$(df --output=avail -B1 / | tail -n 1)"
     machine.succeed(f"sync; fallocate -l $(({room} - 8388608)) /var/ballast")
-    machine.succeed("dd if=/dev/zero of=/var/crumbs bs=4k status=none 2>/dev/null || true")
-    assert machine.succeed("df --output=avail / | tail -n 1").strip() == "0"
+    # A write can be refused while blocks are only reserved, and those are free again afterwards.
+    fill = "dd if=/dev/zero bs=4k status=none >>/var/crumbs 2>/dev/null || true"
+    machine.wait_until_succeeds(f"{fill}; sync; test {room} -eq 0")
     machine.succeed(f"rm {RECORD}/answered")
     before = sent()
     work = f"corral-vm client --seed 2 --sources echo --plain --count {MESSAGES} --seconds 4"
