@@ -403,3 +403,24 @@ async def test_programs_that_do_not_speak_acp_get_notices():
         await house.start()
         outcomes = [(await AgentChannel(house, name).say("hello")).outcome for name in runners]
         assert outcomes == ["start_failed", "timeout", "output_invalid"]
+
+
+async def test_a_program_that_is_missing_is_named_however_the_adapter_fails():
+    complain = "read request; echo 'Codex app-server could not be started (spawn ENOENT)' >&2"
+    error = {"code": -32603, "message": "Connection is disposed."}
+    response = json.dumps({"jsonrpc": "2.0", "id": 0, "error": error})
+    scripts = {
+        "a2a": f"{complain}; exit 1",
+        "chat": f"{complain}; echo '{response}'; read end",
+        "echo": f"read request; echo '{response}'; read end",
+    }
+    changes = {
+        name: {"runner": {"kind": "acp", "command": ["sh", "-c", script]}}
+        for name, script in scripts.items()
+    }
+    async with House(PAIRS[0], changes=changes) as house:
+        await house.start()
+        exited, refused, silent = [await AgentChannel(house, name).say("hi") for name in scripts]
+    assert b"Codex was not found" in exited.content
+    assert b"Codex was not found" in refused.content
+    assert b"the operator can see the cause" in silent.content

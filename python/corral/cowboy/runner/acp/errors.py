@@ -57,7 +57,8 @@ _CAUSES = {
     r"model.{0,60}(not.found|not.exist|not.supported)|(unknown|invalid|unsupported).model": _MODEL,
     r"overloaded|unavailable|server.error|bad.gateway|high.demand|at.capacity"
     r"|\b(50[0234]|529)\b": _SERVER,
-    r"econn|enotfound|fetch.failed|connect|timed.out": (
+    # A "disposed" connection is an adapter's pipe to its own program.
+    r"econn|enotfound|fetch.failed|connect(?!ion (is|got) disposed)|timed.out": (
         "it cannot reach the model's server; send this again later, or ask the operator"
     ),
 }

@@ -151,7 +151,9 @@ class AcpRun(BaseRun):
 
         conversation.work.drop_mark()
         warning = await self._settle_processes(conversation, result)
-        if result.outcome == RunOutcome.EXIT_NONZERO:
+        if missing := _find_missing_program(conversation.connection, result):
+            result = notice(RunOutcome.START_FAILED, missing)
+        elif result.outcome == RunOutcome.EXIT_NONZERO:
             result = self._explain_exit(conversation.connection)
         stdout, stderr = self._collect_output(conversation)
         result = self._complete_result(conversation, result)
@@ -408,10 +410,6 @@ class AcpRun(BaseRun):
             program = PurePath(self._plan.command[0]).name
             return notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
         process = connection.process
-        has_initialised = bool(connection.hello)
-        stderr = process.stderr_tail if process and not has_initialised else b""
-        if missing := explain_missing_program(stderr.decode(errors="replace")):
-            return notice(RunOutcome.START_FAILED, missing)
         if process is not None and process.stdout.overflowed:
             detail = f"an ACP message of more than {MESSAGE_MAX_BYTES} bytes"
             return notice(RunOutcome.OUTPUT_INVALID, detail)
@@ -419,6 +417,15 @@ class AcpRun(BaseRun):
             return notice(RunOutcome.OUTPUT_INVALID, "it exited without an ACP response")
         how = f"signal {end.signal}" if end.signal else f"exit status {end.exit_status}"
         return notice(RunOutcome.EXIT_NONZERO, how)
+
+
+def _find_missing_program(connection: Connection, result: RunResult) -> str:
+    """An adapter may name the program only on stderr, and then exit or return another error."""
+    has_failed = result.outcome in (RunOutcome.EXIT_NONZERO, RunOutcome.START_FAILED)
+    has_initialised = bool(connection.hello)
+    if not has_failed or has_initialised or connection.process is None:
+        return ""
+    return explain_missing_program(connection.process.stderr_tail.decode(errors="replace"))
 
 
 def _build_report(conversation: Conversation, *, elapsed_s: float) -> _Report:
