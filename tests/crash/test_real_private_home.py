@@ -147,4 +147,4 @@ def test_codex_loads_the_users_instructions_and_read_only_skills():
             assert "hello" in shell.run("say", f"--dir={base}", "SAY{{hello}}").stdout
         session = "".join(one.read_text() for one in own.glob("sessions/**/*.jsonl"))
         assert "marker-instructions" in session
-        assert "marker-skill" in session
+        assert "greet/SKILL.md" in session  # its list of skills may have no descriptions
