@@ -27,6 +27,7 @@ class Run:
     phase: RunPhase = RunPhase.PREPARED
     result: RunResult | None = None
     ending: bool = False
+    is_repeat: bool = False  # an earlier run of this attempt has woken the session
 
     @property
     def over(self) -> bool:
@@ -67,7 +68,8 @@ class ModelRunner:
             # A session that has answered is told so while the next one is woken.
             assert self.repeats or not beside, f"{turn} is to run beside {beside} of its channel"
             self.never_went.pop(turn, None)
-            self.runs[turn] = Run(attempt, lane, resumed)
+            is_repeat = self.repeats and (turn, attempt) in self.woken
+            self.runs[turn] = Run(attempt, lane, resumed, is_repeat=is_repeat)
         self._tell(Prepared(turn, attempt, _SOMEWHERE))
 
     def go(self, turn: str, attempt: int) -> None:
@@ -97,9 +99,11 @@ class ModelRunner:
         if run is None:
             if self.never_went.get(turn) == attempt:
                 del self.never_went[turn]
-        else:
-            assert run.over, f"{turn} was to be forgotten while it runs"
+        elif run.over:
             del self.runs[turn]
+        else:
+            # A repeat keeps its attempt, so it can get an earlier run's order. That is ignored.
+            assert run.is_repeat, f"{turn} was to be forgotten while it runs"
 
     # ------------------------------------------------------------ what happens to it
 

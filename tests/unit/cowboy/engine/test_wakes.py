@@ -146,6 +146,23 @@ def test_a_cancel_lets_a_repeat_go_so_that_it_withdraws_the_wake() -> None:
     model.finish()
 
 
+def test_a_cancel_between_a_repeats_prepare_and_go_withdraws_the_wake() -> None:
+    model, entry = woken()
+    model.lose_runner(dead=True)
+    model.connect_runner()
+    model.tick()
+    model.hear(1)
+    model.tick()
+    cancel = model.cancel(stages.TARGET_ID)
+    model.talk()
+    turn = model.turn(entry)
+    assert model.runner.runs[turn.id].ending
+    model.finish()
+    assert model.outcomes(entry) == [Outcome.CANCELLED]
+    assert model.outcomes(cancel) == [Outcome.CANCEL_APPLIED]
+    assert not model.runner.runs
+
+
 def test_an_answer_before_the_cancelled_run_is_over_wins() -> None:
     model, entry = woken()
     cancel = model.cancel(stages.TARGET_ID)
