@@ -121,7 +121,7 @@ async def test_options_are_shown_by_name_and_yes_picks_none_of_them(chat):
     assert (await chat.answer(question, "Production")).content == b"chose production"
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_a_form_is_asked_field_by_field(chat):
     first = await chat.say("form")
     assert b"Where to?\n\n**Environment** (1 of 3)\n\n1. staging\n2. production" in first.content

@@ -57,7 +57,7 @@ async def speak(chat, *scripts, text=NAME):
     return (await chat.say(text, **audio(*scripts))).content.decode()
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_the_agent_gets_the_transcript_and_the_reply_begins_with_it(house):
     assert (
         await speak(AgentChannel(house), "echo private") == f"Heard: “private”\n\n{LABEL} private"

@@ -102,6 +102,7 @@ async def test_a_start_that_ends_early_cancels_the_others_and_never_runs_the_bri
     assert not (stack.base / "ran").exists()
 
 
+@pytest.mark.suite("ci")
 def test_a_restart_does_not_import_aiohttp():
     code = "import sys, corral.local.up; sys.exit('aiohttp' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], env=base_environment(), check=True)

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from corral.local.stack.topology import base_environment
 
 SERVICE = """
@@ -59,6 +61,7 @@ def test_a_crash_affects_one_fork_and_a_wrapper_is_still_executed(tmp_path):
     ]
 
 
+@pytest.mark.suite("ci")
 def test_forks_that_hang_are_killed(tmp_path):
     answers = query(tmp_path, [("one", "hang"), ("two", "hang")], within_s=0.01)
     assert answers == ["no response within 0.01 s (see --timeout)"] * 2

@@ -12,6 +12,8 @@ import pytest
 
 from corral.overview import public
 
+pytestmark = pytest.mark.suite("ci")
+
 ACME = "acme-order-renew-localhost.service"
 CERTIFICATE = "certificate localhost"
 PAGES = {public.DISCOVERY: '{"m.homeserver": {}}', public.VERSIONS: '{"versions": []}'}

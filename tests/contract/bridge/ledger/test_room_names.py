@@ -31,7 +31,7 @@ async def list_names(chat):
     return {row["room"]: row["room_name"] for row in found["ledgers"][listing.LEDGER]["rows"]}
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_a_name_is_read_when_it_is_listed_and_again_after_a_rename(chat):
     chat.server.set_state(ROOM, NAME, name="Shop")
     await chat.start()

@@ -99,6 +99,7 @@ class TestServices:
         assert result.err.startswith("cowboy: sources.a2a.read_count: ")
 
 
+@pytest.mark.suite("ci")
 class TestImports:
     def test_the_program_alone_loads_nothing_slow(self) -> None:
         loaded = modules_after("import corral.cowboy.main")
@@ -122,6 +123,7 @@ class TestImports:
         assert not loaded & {*UNUSED_BY_SERVICES, "corral.cowboy.runner.starter"}
 
 
+@pytest.mark.suite("ci")
 class TestCompletion:
     def complete(self, *words: str) -> list[str]:
         """What the shell offers for the last of `words`."""

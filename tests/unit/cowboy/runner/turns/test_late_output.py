@@ -4,6 +4,8 @@ import asyncio
 import shutil
 from pathlib import Path
 
+import pytest
+
 from corral.core.clock import mono_s
 from corral.cowboy.late import RateLimit
 from corral.cowboy.runner.acp import pool, prompt
@@ -79,6 +81,7 @@ def test_the_rate_limit_counts_the_last_hour():
     assert [rate.is_expired(now_s) for now_s in (4199, 4200)] == [False, True]
 
 
+@pytest.mark.suite("ci")
 async def test_text_that_an_old_opencode_writes_after_its_response_is_the_reply(
     runner, monkeypatch
 ):

@@ -16,6 +16,7 @@ from tests.unit.cowboy.runner.turns.test_successors import FIRST, SECOND, list_c
 
 pytestmark = pytest.mark.suite("full")
 QUICK = pytest.mark.suite("quick")
+CI = pytest.mark.suite("ci")
 MERGE = f"(cd ~/seed; echo merged >file; {COMMIT} Merged -a; git push -q ~/remote main)"
 OVER_SSH = "git remote set-url origin 127.0.0.1:$HOME/remote"
 SNAPSHOT = "find ~/shop -printf '%p %C@\\n'"
@@ -104,7 +105,7 @@ async def test_a_forced_push_is_followed(shop, base):
 @pytest.mark.parametrize(
     ("script", "warning"),
     [
-        pytest.param(f"{COMMIT} WIP", "lacks 1 newer commit of origin/main", marks=QUICK),
+        pytest.param(f"{COMMIT} WIP", "lacks 1 newer commit of origin/main", marks=CI),
         ("git switch -qc side", "deleted or never pushed"),
         ("rm -rf ~/remote", "unreachable"),
         pytest.param(
