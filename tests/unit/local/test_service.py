@@ -139,10 +139,11 @@ def test_repeating_install_keeps_what_other_flags_saved(served):
 def test_install_with_flags_from_another_directory_names_dir(served, tmp_path):
     os.chdir(tmp_path)
     run("service install", 1)
+    saved = (served / "corral.toml").read_text()
     printed = run("service install -- tac", 64).stderr
     assert f"--dir {served}" in printed
     assert "uninstall" not in printed
-    assert "tac" not in (served / "corral.toml").read_text()
+    assert (served / "corral.toml").read_text() == saved
 
 
 @pytest.mark.suite("ci")
