@@ -9,7 +9,6 @@ import pytest
 from corral.core.sqlite import SqliteWriter
 from corral.core.sqlite import writer as writer_module
 from corral.local.servers.wait import until_async
-from tests.suites import sample_cases
 
 SCHEMA = {"application_id": 7, "migrations": ["CREATE TABLE t (body BLOB);"]}
 SECRET = b"a private reply"
@@ -21,7 +20,7 @@ def make_like_release_0_2(path):
 
 
 @pytest.mark.parametrize("size", [1, 1_500_000], ids=["small", "large"])
-@pytest.mark.parametrize("released", sample_cases([False, True], every=2), ids=["new", "released"])
+@pytest.mark.parametrize("released", [False, True], ids=["new", "released"])
 async def test_deleted_rows_leave_the_disk_without_new_work(tmp_path, monkeypatch, released, size):
     monkeypatch.setattr(writer_module, "COMPACT_INTERVAL_S", 0.05, raising=False)
     path = tmp_path / "db"

@@ -6,7 +6,6 @@ import pytest
 
 from corral.core.system import mounts
 from corral.cowboy.runner.report import FILE_NAME, read_report
-from tests.suites import sample_cases
 from tests.unit.cowboy.runner.runner_host import shell
 
 
@@ -37,7 +36,7 @@ async def test_a_mount_point_is_missing_until_its_disk_arrives(runner, tmp_path,
     assert await runner.say("hello") == "hello"
 
 
-@pytest.mark.parametrize("missing", sample_cases(["folder", "project shop"], every=2))
+@pytest.mark.parametrize("missing", ["folder", "project shop"])
 async def test_a_warm_agent_does_not_follow_its_renamed_folder(runner, tmp_path, missing):
     folder = tmp_path / "shop"
     folder.mkdir()
