@@ -5,6 +5,7 @@ from typing import NamedTuple
 from corral.core.chat import commands
 from corral.core.chat.commands import Command, Handler
 from corral.core.chat.grammar import Kind, has_command_mark, parse_message
+from corral.core.chat.spelling import correct_spelling
 
 
 class RoomText(NamedTuple):
@@ -16,6 +17,10 @@ class RoomText(NamedTuple):
     @property
     def is_for_bridge(self) -> bool:
         return self.command is not None and self.command.handler is Handler.BRIDGE
+
+    @property
+    def has_prefix(self) -> bool:
+        return self.starts_conversation or self.is_urgent
 
 
 def read_room_text(text: str) -> RoomText:
@@ -40,9 +45,25 @@ def find_command(text: str) -> Command | None:
     """Return the command with which a message starts. `!new TEXT` is an ordinary request."""
     if not has_command_mark(text):
         return None
+    first = parse_message(text).first
+    if first is not commands.NEW:
+        return first
+    typed = read_room_text(text)
+    return typed.command if typed.is_for_bridge else None
+
+
+def find_misplaced_command(text: str) -> Command | None:
+    """Return a command of the bridge that follows another command, and would become a prompt."""
+    if not has_command_mark(text):
+        return None
     parsed = parse_message(text)
-    is_followed = bool(parsed.request or parsed.calls[1:])
-    return None if parsed.first is commands.NEW and is_followed else parsed.first
+    rest = parsed.request
+    if not parsed.calls:  # a command that takes no request counts only as the whole message
+        first_line, _, rest = text.lstrip().partition("\n")
+        if not is_only_command(first_line):
+            return None
+    command = parse_message(correct_spelling(rest)).first
+    return command if command and command.handler is Handler.BRIDGE else None
 
 
 def is_only_command(text: str, *, has_files: bool = False) -> bool:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.chat import keywords, stop_phrases
-from corral.bridge.chat.room_text import is_only_command
+from corral.bridge.chat.room_text import is_only_command, read_room_text
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     ANSWERED_BY,
@@ -36,6 +36,7 @@ from corral.bridge.intake import (
     recipients,
     retries,
     typos,
+    unclear_messages,
     visibility,
 )
 from corral.bridge.intake.facts import Batch, Facts
@@ -120,9 +121,13 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     if refusal is Reason.MAY_HAVE_RUN and _was_answered(facts, recipient.ghost, intent):
         return []
     if isinstance(intent, Stop) and refusal not in _OUTDATED:
-        return [_make_cancel(facts, recipient, intent)]  # stopping one's own work needs no access
+        cancel = _make_cancel(facts, recipient, intent)  # stopping one's own work needs no access
+        return [cancel] if refusal else [cancel, *await _resolve_new(batch, facts, recipient)]
     if refusal or isinstance(intent, Stop):
         return [_refuse(batch, facts.message.to(recipient.ghost, facts.text), refusal)]
+    is_stop = isinstance(intent, Command) and intent.command is commands.CANCEL
+    if not is_stop and (reply := await _explain_unclear(batch, facts, recipient.ghost)):
+        return [reply]
     if isinstance(intent, Command) and intent.command is commands.RETRY:
         return await _resolve_retry(batch, facts, recipient, intent)
 
@@ -135,10 +140,35 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
         if hint:
             return [hint]
     if isinstance(intent, Command):
-        return [await _resolve_command(batch, facts, request, intent)]
+        reply = await _resolve_command(batch, facts, request, intent)
+        return [reply, *await _resolve_new(batch, facts, recipient)]
     if isinstance(intent, Request) and intent.starts_conversation:
         return [RoomNotice.in_reply(NoticeKind.NEW, request), request]
     return [request]
+
+
+async def _resolve_new(batch: Batch, facts: Facts, recipient: Recipient) -> list[RoomNotice]:
+    """Return the notice of a `!new` before a stop. It has its own id, as the stop may get one."""
+    if not read_room_text(facts.text).starts_conversation:
+        return []
+    intent = Command(commands.NEW.spellings[0], commands.NEW)
+    request = await _compose_within_limits(batch, facts, recipient, intent)
+    if not isinstance(request, Mention):
+        return []
+    notice_id = ids.room_notice(NoticeKind.NEW, request.event_id, request.ghost)
+    return [replace(RoomNotice.in_reply(NoticeKind.NEW, request), notice_id=notice_id)]
+
+
+async def _explain_unclear(batch: Batch, facts: Facts, ghost: str) -> Classified | None:
+    """Return the hint for a message that cannot run as it is written, or a rate limit's refusal."""
+    hint = await unclear_messages.explain_misplaced_command(batch, facts.text, ghost)
+    if hint is None:
+        return None
+    source = facts.message.to(ghost, "")
+    source.is_command = True
+    source.may_answer = False
+    verdict = batch.policy.judge_mention(source, batch.now_s, has_access=True)
+    return typos.make_hint(facts, ghost, hint) if verdict is source else verdict
 
 
 def _was_answered(facts: Facts, ghost: str, intent: object) -> bool:

@@ -8,13 +8,11 @@ from corral.bridge import ids
 from corral.bridge.chat import keywords
 from corral.bridge.chat.room_text import read_room_text
 from corral.bridge.incoming import Mention, NoticeKind, RoomNotice
-from corral.bridge.intake import events, mentions, quotes
+from corral.bridge.intake import events, mentions, unclear_messages
 from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.visibility import Reader
 from corral.bridge.limits import FILES_MAX, PROMPT_SAFE_BYTES, RoomRules
 from corral.bridge.matrix.fields import as_dict
-from corral.core.chat.commands import CLEAR
-from corral.core.chat.grammar import Kind, parse_message
 from corral.core.chat.spelling import correct_spelling
 
 
@@ -37,20 +35,11 @@ async def read_messages(batch: Batch, command: Mention, job: Any, asked_ms: int)
         typed = read_room_text(text)
         if typed.is_for_bridge or keywords.is_stop(typed.text):
             return []  # it was edited into a command
-        text = typed.text
-        if job["may_have_started"]:
-            text = _remove_clear(text, has_files=bool(quotes.extract_attachments(content)))
-        facts = await batch.gather_facts(current, message, text, asker.ghost)
+        if await unclear_messages.explain_misplaced_command(batch, text, asker.ghost):
+            return []
+        facts = await batch.gather_facts(current, message, typed.text, asker.ghost)
         messages.append(replace(facts, age_s=0.0))  # only the command can be too old
     return messages
-
-
-def _remove_clear(text: str, *, has_files: bool) -> str:
-    """A second `/clear` would discard what the first attempt at its request has done."""
-    parsed = parse_message(text, is_for_agent=True)
-    if parsed.summarise(has_files=has_files).kind is Kind.COMMAND:
-        return text
-    return parsed.format_without(lambda command: command is CLEAR)
 
 
 def join_requests(command: Mention, parts: Sequence[Mention], job_id: str) -> Mention:

@@ -47,8 +47,12 @@ async def find_hint(batch: Batch, facts: Facts, ghost: str) -> RoomNotice | None
     ]
     if not offered:
         return None
-    notice = _make_notice(NoticeKind.NEAR_MISS, facts, ghost)
-    return replace(notice, body=_NEAR_MISS.format(" or ".join(offered)))
+    return make_hint(facts, ghost, _NEAR_MISS.format(" or ".join(offered)))
+
+
+def make_hint(facts: Facts, ghost: str, body: str) -> RoomNotice:
+    """Return the reply to a message of which nothing has run."""
+    return replace(_make_notice(NoticeKind.NEAR_MISS, facts, ghost), body=body)
 
 
 async def _wants_help(batch: Batch, facts: Facts, ghost: str) -> bool:

@@ -115,9 +115,6 @@ SELECT retry_job || retry_with FROM bridge_schedules
 -- name: requests
 -- The jobs $1 in order, each with the ids of its messages. A retry may have corrections of its own.
 SELECT d.job_id, d.ghost, d.retried_by, first.room_id,
-       d.repeats_work OR (d.attempts > d.never_left OR d.task_id IS NOT NULL)
-           AND d.reason IS DISTINCT FROM 'agent_refused'
-           AND d.error_code IS DISTINCT FROM 'task_not_started' AS may_have_started,
        coalesce(d.retry_events,
                 first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
                                          WHERE merged_into = first.job_id ORDER BY seq))
@@ -172,7 +169,9 @@ WITH timed AS (
                         WHERE job_id = ANY ($2 || $4::text[]) AND retried_by IS NOT NULL)
        AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
     RETURNING o.job_id AS claimed, coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
-              o.repeats_work OR o.attempts > o.never_left OR o.task_id IS NOT NULL AS was_sent
+              o.repeats_work OR (o.attempts > o.never_left OR o.task_id IS NOT NULL)
+                  AND o.reason IS DISTINCT FROM 'agent_refused'
+                  AND o.error_code IS DISTINCT FROM 'task_not_started' AS may_have_started
 ), unscheduled AS (
     UPDATE bridge_schedules
        SET state = 'ended', reason = 'finished', prompt = NULL, next_at = NULL, wake_at = NULL,
@@ -180,7 +179,8 @@ WITH timed AS (
            generation = generation + 1
       FROM old WHERE retry_job = claimed AND state <> 'ended'
 ), linked AS (
-    UPDATE bridge_delegations SET retry_of = old.first, repeats_work = old.was_sent, retry_events = $5
+    UPDATE bridge_delegations
+       SET retry_of = old.first, repeats_work = old.may_have_started, retry_events = $5
       FROM old WHERE job_id = $1 AND claimed = $2
 )
 UPDATE bridge_delegations

@@ -29,6 +29,7 @@ from corral.bridge.worker import (
     merge,
     old_gateways,
     preflight,
+    repeats,
     steering,
     waits,
 )
@@ -148,11 +149,11 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     timeout_s = choose_timeouts(run, card).task_s
     await run.lease.prepare_call(task_timeout_s=timeout_s, context_id=context_id)
     crashpoint(crashpoints.PREPARED)
-    response = await _send_message(run)
+    response = await _send_message(run, card)
     context_refused = isinstance(response, ports.Refused) and response.code in _CONTEXT_REFUSALS
     if context_refused and proposed_id and not known_id:  # the agent may accept only its own ids
         await run.lease.prepare_call_without_context()
-        response = await _send_message(run)
+        response = await _send_message(run, card)
     crashpoint(crashpoints.CALLED)
     await _record_response(run, response)
 
@@ -181,9 +182,11 @@ async def _fetch_card(run: JobRun, waited_s: float) -> ports.Card | None:
     return None
 
 
-async def _send_message(run: JobRun) -> ports.SendResult:
+async def _send_message(run: JobRun, card: ports.Card) -> ports.SendResult:
     audit.log_call(run.job, "message", run.job.message_id)
-    submission = run.build_submission(run.job.message_id, run.job.prompt, None)
+    submission = run.build_submission(
+        run.job.message_id, repeats.choose_prompt(run.job, card), None
+    )
     return await blocking.call_agent(run, submission)
 
 
@@ -419,7 +422,7 @@ async def _resend_once(run: JobRun) -> bool | str | None:
         return await _find_cancelled_task(run)
     _, lineage = await run.lease.read_conversation()
     await run.load_metadata(card, lineage)
-    response = await _send_message(run)
+    response = await _send_message(run, card)
     if response == ports.PossiblySent(TOO_LARGE_CODE):
         await run.commit_result(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)
     elif isinstance(response, ports.Task | ports.Reply):

@@ -5,10 +5,11 @@ import random
 import pytest
 
 from corral.bridge.ledger import offers, steering
-from corral.bridge.ports import Card
-from corral.core.chat.commands import COMMANDS, AgentKind, Follows, Handler
+from corral.bridge.ports import Card, Unreachable
+from corral.core.chat.commands import CANCEL, COMMANDS, AgentKind, Follows, Handler
 from tests.contract.bridge.ledger.chat import DIRECT, edit
 from tests.contract.bridge.ledger.kit import ALICE
+from tests.contract.bridge.ledger.test_timed_retries import DUE
 from tests.unit.bridge.sample_events import reply
 
 pytestmark = pytest.mark.suite("ci")
@@ -55,6 +56,7 @@ async def ask(chat, text, **content):
 
 @pytest.mark.suite("quick")
 async def test_a_retry_repeats_a_prefixed_request_and_clears_only_once(chat):
+    chat.agent.card_answer = make_card()
     await chat.start()
     await ask(chat, "lost release")
     assert await ask(chat, "!project shop reply docs") == "answered"
@@ -63,6 +65,75 @@ async def test_a_retry_repeats_a_prefixed_request_and_clears_only_once(chat):
     await ask(chat, "!retry")
     await ask(chat, "!retry")
     assert chat.prompts[3:] == ["!project shop fail docs"] * 2
+    chat.agent.card_answer = make_card(AgentKind.OTHER)
+    await ask(chat, "/reset lost staging")
+    await ask(chat, "!retry")
+    assert chat.prompts[5:] == ["/reset lost staging"] * 2
+
+
+@pytest.mark.parametrize("command", ["!retry", "!retry in 2h"])
+@pytest.mark.parametrize(
+    ("kind", "repeated"), [(AgentKind.ACP, "lost x"), (AgentKind.OTHER, "/reset lost x")]
+)
+async def test_a_retry_suits_an_agent_that_was_offline_for_it(chat, command, kind, repeated):
+    chat.agent.card_answer = make_card(kind)
+    await chat.start()
+    await ask(chat, "/reset lost x")
+    chat.agent.card_answer = Unreachable("a2a_connect")
+    await write(chat, command)
+    await chat.ledger.execute(DUE)
+    await chat.wait_for_row("SELECT retry_of FROM bridge_delegations WHERE retry_of IS NOT NULL")
+    chat.agent.card_answer = make_card(kind)
+    await chat.wait_for(lambda: chat.prompts[1:], "the retry")
+    assert chat.prompts == ["/reset lost x", repeated]
+
+
+@pytest.mark.suite("quick")
+async def test_a_bridge_command_after_another_command_runs_nothing_and_gets_a_hint(chat):
+    chat.agent.card_answer = make_card()
+    await chat.start(room_rate_per_min=0)
+    await ask(chat, "fail x")
+    texts = ["!new !retry", "!model x\n!retry", "/clear ! retry.", "!diff\n!retry in 2h"]
+    for text in texts:
+        assert await ask(chat, text) is None
+    assert await chat.ask("!new !retry") is None  # in a group, without a mention
+    await chat.wait_for_post("`!retry` cannot follow")
+    await chat.wait_for_row(POSTED)
+    assert len(chat.find_posts("`!retry` cannot follow", DIRECT)) == len(texts)
+    assert not chat.find_posts("new conversation", DIRECT)
+    await ask(chat, "!retry")
+    assert chat.prompts == ["fail x"] * 2
+
+
+async def test_no_bridge_command_is_lost_after_any_prefix(chat, seed):
+    rng = random.Random(seed)
+    chat.agent.card_answer = make_card()
+    await chat.start(room_rate_per_min=0)
+    for command in COMMANDS:
+        if command.handler is not Handler.BRIDGE:
+            continue
+        prefixes = [draw_prefix(rng), f"!new {draw_prefix(rng)}"]
+        if command is not CANCEL:
+            prefixes += ["!new ", "!now\n"]
+        for prefix in prefixes:
+            message = await write(chat, prefix + rng.choice(command.spellings))
+            hint = await chat.wait_for_post(f"'{message}'", DIRECT)
+            assert "cannot follow another command" in hint["content"]["body"]
+    assert chat.prompts == []
+
+
+@pytest.mark.parametrize("text", ["!new !stop", "!new stop"])
+async def test_a_stop_after_new_does_both(chat, text):
+    request = await start_work(chat)
+    await write(chat, text)
+    assert await chat.outcome(request) == "task_canceled"
+    await chat.wait_for_post("new conversation", DIRECT)
+    await ask(chat, "reply next")
+    assert chat.agent.sends[-1].context_id is None
+    await write(chat, "!new !stop")
+    await chat.wait_for_post("no open request", DIRECT)
+    await chat.wait_for_row(POSTED)
+    assert len(chat.find_posts("new conversation", DIRECT)) == 2
 
 
 @pytest.mark.suite("quick")
@@ -185,6 +256,7 @@ async def test_another_agent_gets_as_text_what_only_a_runner_handles(chat, card)
     chat.agent.card_answer = card
     await chat.start()
     texts = ["!diff a b", "!handoff bob", "!takeback", "!mode x\ny", "!dif", "help", "! status"]
+    texts += ["!model x\n!retry", "/reset !status"]
     for text in texts:
         await ask(chat, text)
     assert chat.prompts == texts

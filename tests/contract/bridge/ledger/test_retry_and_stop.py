@@ -10,7 +10,7 @@ from corral.bridge import ports
 from corral.core.chat.commands import CLEAR
 from tests.contract.bridge.ledger.chat import edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB
-from tests.contract.bridge.ledger.test_commands import draw_command, draw_prefix
+from tests.contract.bridge.ledger.test_commands import draw_command, draw_prefix, make_card
 from tests.contract.bridge.ledger.test_timed_retries import ACTIVE, DUE, pass_days, run_due
 from tests.unit.bridge.sample_events import reply
 
@@ -171,6 +171,7 @@ async def test_no_order_of_messages_makes_a_retry_run_what_it_did_not_name(chat,
 @pytest.mark.suite("ci")
 @pytest.mark.parametrize("number", range(3))
 async def test_a_bare_retry_repeats_only_the_latest_request_whatever_its_prefix(chat, seed, number):
+    chat.agent.card_answer = make_card()
     rng = random.Random(f"{seed} {number}")
     await chat.start(room_rate_per_min=0)
     for step in range(10):

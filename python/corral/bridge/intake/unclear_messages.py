@@ -1,0 +1,30 @@
+"""Find out why a message cannot run as it is written. Its sender gets a hint, and nothing runs."""
+
+from typing import Final
+
+from corral.bridge.chat.room_text import find_misplaced_command, read_room_text
+from corral.bridge.intake.facts import Batch
+from corral.core.chat.commands import AgentKind, Command
+
+_MISPLACED: Final = (
+    "Nothing was run, because `{}` cannot follow another command. "
+    "Send each command in a message of its own."
+)
+
+
+async def explain_misplaced_command(batch: Batch, text: str, ghost: str) -> str | None:
+    """Return the hint for a message in which one of the bridge's commands would not count."""
+    command = await _find_misplaced(batch, text, ghost)
+    return _MISPLACED.format(command.spellings[0]) if command else None
+
+
+async def _find_misplaced(batch: Batch, text: str, ghost: str) -> Command | None:
+    typed = read_room_text(text)
+    if typed.is_for_bridge and typed.has_prefix:
+        return typed.command
+    command = find_misplaced_command(text) or find_misplaced_command(typed.text)
+    if command is None:
+        return None
+    # A script has none of the runner's commands, so all of the message is its text.
+    card = await batch.cards.find(ghost)
+    return None if card and card.agent_kind is AgentKind.OTHER else command
