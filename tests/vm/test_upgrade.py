@@ -27,6 +27,7 @@ HOSTS = {
     "0.4": HERE / "upgraded-projects.nix",
     "0.5": HERE / "upgraded-projects.nix",
     "0.6": HERE / "upgraded-projects.nix",
+    "0.7": HERE / "upgraded-continuing.nix",
 }
 # What the host becomes, if it gets a setting that the release lacks.
 UPGRADED_HOSTS = HOSTS | {"0.6": HERE / "upgraded-continuing.nix"}
@@ -157,9 +158,13 @@ class Guest:
         stored = "SELECT 1 FROM bridge_schedules WHERE is_automatic"
         wait.until(lambda: self.query(stored), WAIT_S, "the continuation")
 
-    def finish_continuation(self):
-        """The request fails again, and the release then leaves the retry to its sender."""
+    def finish_continuation(self, release):
+        """The request fails again. Release 0.6 then leaves the retry to its sender."""
         assert self.query(timed_retry.MAKE_DUE) == "UPDATE 1\n"
+        if release in list_since("0.7"):
+            second = "SELECT 1 FROM bridge_delegations WHERE continuations = 1 AND retryable"
+            wait.until(lambda: self.query(second), WAIT_S, "the continuation")
+            return
         wait.until(lambda: "send `!retry at" in self.read_smith(), WAIT_S, "the continuation")
         assert self.read_smith().count("I will continue on") == 1
 
@@ -251,7 +256,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
 
         guest.roll_back(release)
         if has_open_work:
-            guest.finish_continuation()
+            guest.finish_continuation(release)
         assert guest.count_posts(*words) == [1] * len(words)
         if has_retries:
             posts = guest.ask_smith(unpushed_work.SHOW)

@@ -28,6 +28,7 @@ OFFERED = {
     "corral.tamq.client": "(Async)?Client",
     "corral.tamq.errors": "[A-Z][a-z].*",
     **{f"corral.core.{name}": ".*" for name in CORE.split()},
+    "corral.main": "cli",
     **{f"corral.{name}.main": "cli" for name in PROGRAMS},
 }
 SETTINGS = {

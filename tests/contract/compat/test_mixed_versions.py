@@ -128,9 +128,11 @@ def start_agents(stack, *options, **variables):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", list_since("0.6"), indirect=True)
+@pytest.mark.parametrize(
+    ("release", "version"), [(name, name) for name in list_since("0.6")], indirect=["release"]
+)
 @pytest.mark.parametrize("old_side", ["bridge", "gateway"])
-def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, old_side):
+def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, version, old_side):
     ready_to_start()
     variables = {"bridge": {}, "gateway": {}, old_side: {"PYTHONPATH": release}}
     with ExitStack() as stack:
@@ -141,7 +143,8 @@ def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, old_side
         findings = bridge.run("doctor").stdout
         assert findings.endswith(" 0 failed\n")
         assert "task_timeout_s" not in findings
-        asyncio.run(set_mode_first(bridge, agents, is_supported=old_side == "bridge"))
+        is_supported = old_side == "bridge" or version in list_since("0.7")
+        asyncio.run(set_mode_first(bridge, agents, is_supported=is_supported))
 
 
 async def set_mode_first(bridge, agents, *, is_supported):

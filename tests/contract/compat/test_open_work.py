@@ -1,4 +1,4 @@
-"""A sandboxed service with open work goes from 0.6 to the current code, back, and forward again.
+"""A sandboxed service with open work goes from a release to the current code, and back.
 
 The steps are those of docs/how-to/upgrade.md, except that nobody waits for the work to end.
 """
@@ -13,6 +13,7 @@ import pytest
 from corral.cowboy.runner.handoff.commands import NO_OFFER
 from corral.local.servers import wait
 from tests.contract.bridge.ledger.test_timed_retries import DUE
+from tests.contract.compat.releases import list_since
 from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_several_machines import AgentRoom
@@ -28,7 +29,7 @@ RUNS = {"due-in-0.6": 2, "stopped": 1, "overtaken": 1, "due-later": 2}
 class Service:
     """The installed service, its user's shell, and that user's chats."""
 
-    def __init__(self, shell, stack):
+    def __init__(self, shell, stack, *options):
         self.shell = shell
         self.stack = stack
         self.work = shell.folder / "work"
@@ -39,7 +40,7 @@ class Service:
         *python, script = STUB
         script = shutil.copy(script, shell.folder / "agent")
         flags = ("--bridge", "--sandbox", f"--sandbox-readable={script}", "--env=DECISIONS")
-        self.install(*flags, "--acp", "--", *python, script, "claude-agent-acp")
+        self.install(*flags, *options, "--acp", "--", *python, script, "claude-agent-acp")
         self.base = self.user.deployment("--bridge")
         self.person = None
         self.chats = {}
@@ -131,9 +132,9 @@ async def finish_question(service, name):
     decisions.unlink()
 
 
-async def leave_continuations(service):
+async def leave_continuations(service, names=RUNS):
     reset = datetime.now(UTC) + timedelta(hours=2)
-    for name in RUNS:
+    for name in names:
         chat = await service.open_chat(name)
         limit = f"error You hit your session limit, resets {reset:%I:%M%p} (UTC)"
         await ask(chat, f"sh echo ran >>{name}\n{limit}", "I will continue on")
@@ -223,3 +224,34 @@ async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(r
         config = service.base / "corral.toml"
         config.write_text(config.read_text().replace("auto_continue = true\n", ""))
         service.install(directory)
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("release", list_since("0.7"))
+async def test_waiting_retries_cross_both_ways(release, shell):
+    ready_to_start()
+    async with AsyncExitStack() as stack:
+        service = Service(shell, stack, "--auto-continue")
+        directory = f"--dir={service.base}"
+        with run_unit(shell):
+            await leave_continuations(service, ["automatic", "stopped"])
+            timed = await service.open_chat("timed")
+            await ask(timed, "sh echo ran >>timed\nerror Your credit balance is too low", "!retry")
+            await ask(timed, "!retry in 2h", "will run again")
+
+        upgrade(shell)
+        service.install(directory)
+        with run_unit(shell):
+            await ask(service.chats["stopped"], "!stop", "I will not continue")
+            await service.continue_now("automatic")
+            await service.continue_now("timed")
+            await leave_continuations(service, ["rolled-back"])
+            service.check_health()
+
+        roll_back(shell, release)
+        service.install(directory)
+        with run_unit(shell):
+            await service.continue_now("rolled-back")
+            service.check_health()
+        runs = {name: service.count_runs(name) for name in service.chats}
+        assert runs == {"automatic": 2, "stopped": 1, "timed": 2, "rolled-back": 2}
