@@ -44,7 +44,7 @@ async def resolve_edit(batch: Batch, edit: dict[str, Any], position: int) -> lis
     original_id = as_id(as_dict(edit, "content", "m.relates_to").get("event_id"))
     if original_id is None or events.why_ignored(edit, new):
         return []
-    text = mentions.reply_text(new, storable(new["body"]))
+    text = mentions.reply_text(new, storable(quotes.read_body(new)))
     named = [batch.ghosts.by_user[user] for user in mentions.find(new, text, batch.ghosts).users]
     # Find the agents that the original reached, or that the edit concerns.
     recipients = await _list_recipients(batch, edit, original_id)
@@ -61,7 +61,7 @@ async def resolve_edit(batch: Batch, edit: dict[str, Any], position: int) -> lis
     # The new version keeps the original's event id and relation.
     content = new | {"m.relates_to": as_dict(original, "content", "m.relates_to")}
     edited = edit | {"event_id": original_id, "content": content}
-    message = events.parse_message(edited, position)._replace(body=quotes.add_location(text, new))
+    message = events.parse_message(edited, position)._replace(body=quotes.complete_text(text, new))
 
     if not handled and _was_cancel(batch, original):  # one that replies to its target is not stored
         handled = dict.fromkeys(concerned[:1], NoticeKind.NOTHING_TO_CANCEL)

@@ -30,7 +30,7 @@ from corral.bridge.incoming import (
     Mention,
     Redaction,
 )
-from corral.bridge.intake import mentions, quotes
+from corral.bridge.intake import mentions, message_types, quotes
 from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.matrix import fields
 from corral.bridge.matrix.fields import as_dict, as_id, as_text
@@ -45,15 +45,6 @@ STICKER: Final = "m.sticker"
 POLL: Final = "org.matrix.msc3381.poll.start"
 TRACEPARENT_KEY: Final = "corral.traceparent"
 _EMOJI_STYLE: Final = "\N{VARIATION SELECTOR-16}"
-_TEXT_TYPES: Final = frozenset({"m.text", "m.emote"})
-# What people write. Other types, such as a key verification request, are meant for clients.
-_MESSAGE_TYPES: Final = (
-    *_TEXT_TYPES,
-    *quotes.FILE_TYPES,
-    "m.location",
-    "nic.custom.",
-    "io.element.effect",
-)
 _TRACEPARENT: Final = re.compile(r"00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _DIGESTED_FIELDS: Final = ("event_id", "room_id", "sender", "type", "state_key", "content")
 _ENCODER: Final = json.JSONEncoder(check_circular=False, sort_keys=True, separators=(",", ":"))
@@ -223,14 +214,14 @@ def parse_message(event: Mapping[str, Any], position: int) -> Message:
     relation = as_dict(content.get("m.relates_to"))
     in_thread = relation.get("rel_type") == "m.thread"
     thread_root = as_id(relation.get("event_id")) if in_thread else None
-    body = storable(str(content["body"]))
+    body = storable(quotes.read_body(content))
     reply_to = None
     if "m.in_reply_to" in relation:
         body = mentions.reply_text(content, body)
         # In a thread, it may be only a fallback for clients without threads.
         if thread_root is None or relation.get("is_falling_back") is not True:
             reply_to = as_id(as_dict(relation["m.in_reply_to"]).get("event_id"))
-    body = quotes.add_location(body, content)
+    body = quotes.complete_text(body, content)
     return Message(
         event["event_id"],
         event["room_id"],
@@ -252,18 +243,16 @@ def why_ignored(event: Mapping[str, Any], content: Mapping[str, Any]) -> str | N
     relation = as_dict(content.get("m.relates_to"))
     if relation.get("rel_type") == "m.replace" or "m.new_content" in content:
         return "edit"
-    if not isinstance(content.get("body"), str) or not isinstance(content.get("msgtype"), str):
+    has_body = isinstance(content.get("body"), str) or message_types.is_extension(content)
+    if not has_body or not isinstance(content.get("msgtype"), str):
         return "malformed"
-    return None if content["msgtype"].startswith(_MESSAGE_TYPES) else "other_type"
+    return "other_type" if message_types.is_for_clients(content) else None
 
 
 def _classify_message(message: Message, users: Users) -> list[Classified]:
     mentioned = mentions.find(message.content, message.body, users.ghosts)
     content = message.content
-    # Unless it is a caption, the body of a file is its name, and mentions nobody.
-    captioned = content.get("filename") not in (None, content["body"])
-    written = content["msgtype"] in _TEXT_TYPES or captioned
-    if not written and not as_dict(content, "m.mentions").get("user_ids"):
+    if not _has_written_text(content) and not as_dict(content, "m.mentions").get("user_ids"):
         return [Ignored(message.event_id, "not_text", message.position)]
     target = message.reply_to or message.thread_root
     if keywords.is_cancel_command(mentioned.text) and target:
@@ -282,6 +271,15 @@ def _classify_message(message: Message, users: Users) -> list[Classified]:
         )
         return [continuation]
     return [Ignored(message.event_id, "no_mention", message.position)]
+
+
+def _has_written_text(content: Mapping[str, Any]) -> bool:
+    """Unless it is a caption, the body of a file is its name, and mentions nobody."""
+    if content["msgtype"] in message_types.TEXT:
+        return True
+    if message_types.is_extension(content):
+        return bool(quotes.read_body(content).strip())
+    return content.get("filename") not in (None, content["body"])
 
 
 def _classify_reaction(

@@ -161,7 +161,8 @@ def is_inherited(reply: Mapping[str, Any], quoted: Mapping[str, Any], ghosts: Gh
     copied = agents <= set(linked_users(as_dict(quoted, "content")))
     if not agents or not copied or quoted.get("sender") not in listed:
         return False
-    written = [user for user, _ in _find_pills(reply)] + _find_in_text(reply["body"], ghosts)
+    written = [user for user, _ in _find_pills(reply)]
+    written += _find_in_text(str(reply.get("body", "")), ghosts)
     return not any(user in ghosts.by_user for user in written)
 
 

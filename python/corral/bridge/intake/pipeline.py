@@ -161,7 +161,7 @@ async def _resolve_new(batch: Batch, facts: Facts, recipient: Recipient) -> list
 
 async def _explain_unclear(batch: Batch, facts: Facts, ghost: str) -> Classified | None:
     """Return the hint for a message that cannot run as it is written, or a rate limit's refusal."""
-    hint = await unclear_messages.explain_misplaced_command(batch, facts.text, ghost)
+    hint = await unclear_messages.explain_message(batch, facts, ghost)
     if hint is None:
         return None
     source = facts.message.to(ghost, "")

@@ -5,14 +5,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.bridge.incoming import Attachment
-from corral.bridge.intake import mentions
-from corral.bridge.matrix.fields import as_dict, as_int, as_text
+from corral.bridge.intake import mentions, message_types
+from corral.bridge.matrix.fields import as_dict, as_int, as_list, as_text
 from corral.core.text import storable
 
-FILE_TYPES: Final = ("m.file", "m.image", "m.audio", "m.video")
+FILE_TYPES: Final = message_types.FILE
 NAME_MAX_CHARS: Final = 200
 QUOTE_MAX_CHARS: Final = 24_000
 UNREADABLE: Final = "[This is a reply to a message that is unavailable.]"
+ONLY_FALLBACK: Final = "[This message is of an unsupported type. Parts of it may be missing here.]"
 SHORTENED: Final = " [shortened] "
 POLL_TEXT: Final = "org.matrix.msc1767.text"
 _FILE_DEPTH: Final = 3  # an encrypted file's deepest field is the list `key.key_ops`
@@ -20,20 +21,29 @@ _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 
 
 def extract_attachments(content: Mapping[str, Any]) -> tuple[Attachment, ...]:
-    if content.get("msgtype") not in FILE_TYPES:
-        return ()
+    """A gallery's malformed item is kept: its download fails, which the sender is told."""
+    if message_types.is_gallery(content):
+        return tuple(_read_file(as_dict(item)) for item in as_list(content.get("itemtypes")))
+    if content.get("msgtype") in FILE_TYPES:
+        return (_read_file(content),)
+    if message_types.is_unknown(content):
+        file = _read_file(content)
+        return (file,) if file.uri.startswith("mxc://") else ()
+    return ()
+
+
+def _read_file(content: Mapping[str, Any]) -> Attachment:
     info = as_dict(content, "info")
     encrypted = as_dict(content, "file")
     name = as_text(content.get("filename")) or as_text(content.get("body")) or "file"
     declared = _MEDIA_TYPE.match(as_text(info.get("mimetype")) or "")
-    file = Attachment(
+    return Attachment(
         uri=as_text((encrypted or content).get("url")) or "",
         name=name[:NAME_MAX_CHARS],
         media_type=declared[0].lower() if declared else "application/octet-stream",
         size=max(0, as_int(info.get("size")) or 0),
         encrypted=_prune(encrypted, _FILE_DEPTH) or None,
     )
-    return (file,)
 
 
 def _prune(value: Any, depth: int) -> Any:
@@ -67,7 +77,23 @@ def extract_text(content: Mapping[str, Any]) -> str | None:
         return None
     if "m.relates_to" in content:
         body = mentions.without_fallback(body)
-    return add_location(storable(body), content)
+    return complete_text(storable(body), content)
+
+
+def read_body(content: Mapping[str, Any]) -> str:
+    body = content.get("body")
+    return body if isinstance(body, str) else ""
+
+
+def complete_text(text: str, content: Mapping[str, Any]) -> str:
+    """Add what a message's body leaves out. With its note, a fallback text is no yes or command."""
+    if not message_types.is_extension(content):
+        return add_location(text, content)
+    if not text.strip():  # like a single file without a caption
+        text = ", ".join(file.name for file in extract_attachments(content))
+    if text and message_types.is_unknown(content):
+        return f"{text}\n\n{ONLY_FALLBACK}"
+    return text
 
 
 def add_location(text: str, content: Mapping[str, Any]) -> str:

@@ -90,7 +90,7 @@ def _find_replied_agent(facts: Facts, ghosts: Ghosts) -> str | None:
     for link in facts.links:
         if link.own and link.event_id == message.reply_to:
             return link.ghost
-    author = mentions.fallback_author(message.content["body"]) or facts.replied_author
+    author = mentions.fallback_author(quotes.read_body(message.content)) or facts.replied_author
     return ghosts.by_user.get(author)
 
 

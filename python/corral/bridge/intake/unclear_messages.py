@@ -3,13 +3,22 @@
 from typing import Final
 
 from corral.bridge.chat.room_text import find_misplaced_command, read_room_text
-from corral.bridge.intake.facts import Batch
+from corral.bridge.intake import message_types
+from corral.bridge.intake.facts import Batch, Facts
 from corral.core.chat.commands import AgentKind, Command
 
 _MISPLACED: Final = (
     "Nothing was run, because `{}` cannot follow another command. "
     "Send each command in a message of its own."
 )
+_UNREADABLE: Final = "I cannot read this kind of message, so nothing was run. Send text or a file."
+
+
+async def explain_message(batch: Batch, facts: Facts, ghost: str) -> str | None:
+    """Return the hint's Markdown, or None if the message can run."""
+    if not facts.text and message_types.is_extension(facts.message.content):
+        return _UNREADABLE
+    return await explain_misplaced_command(batch, facts.text, ghost)
 
 
 async def explain_misplaced_command(batch: Batch, text: str, ghost: str) -> str | None:
