@@ -7,6 +7,7 @@ import pytest
 
 from corral.core.wire.usage_limits import find_reset
 from corral.cowboy.runner.acp.output.transcript import CUT_OFF
+from corral.cowboy.runner.acp.run import EMPTY_RESPONSE
 from tests.contract.agents import AgentChannel, house_with
 from tests.crash.test_real_agents import CLAUDES, PRESETS, share_channels
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, find_preset, write
@@ -55,6 +56,40 @@ async def test_a_broken_stream_does_not_run_into_its_retry(agent):
             reply = await chat.say("BREAK{{```sh\nrm -rf ./bu}} SAY{{Here is the script}}")
     note = "" if agent == "claude" else f"{CUT_OFF}\n\n"  # its adapter gives no signal
     assert reply.content.decode().endswith(f"rm -rf ./bu\n```\n\n{note}Here is the script")
+
+
+@pytest.mark.parametrize("agent", ["claude", "codex", "gemini", "opencode"])
+async def test_a_model_that_returns_nothing_is_a_failure(lab, agent):
+    async with open_chat(lab, agent) as chat:
+        failed = await chat.say("EMPTY{{}}")
+        assert failed.outcome == "agent_error"
+        assert EMPTY_RESPONSE in failed.content.decode()
+        assert (await chat.say("SAY{{back}}")).content == b"back"
+
+
+@pytest.mark.parametrize(
+    ("agent", "refusal", "cause"),
+    [
+        ("claude", "HTTP429 ERROR{{Extra usage is required for long context.}}", "extra usage"),
+        ("codex", "HTTP429 CODE{{project_spend_limit_exceeded}}", "spend limit"),
+        ("codex", "HTTP400 CODE{{invalid_encrypted_content}}", "!handoff back"),
+        ("gemini", "HTTP429 ERROR{{It has exceeded its monthly spending cap.}}", "spend limit"),
+    ],
+)
+async def test_an_error_that_waiting_cannot_cure_is_named(lab, agent, refusal, cause):
+    async with open_chat(lab, agent) as chat:
+        failed = await chat.say(refusal)
+    assert failed.outcome == "agent_error"
+    assert cause in failed.content.decode()
+    assert b"later" not in failed.content
+
+
+@pytest.mark.parametrize("agent", ["claude", "codex"])  # the others report a regular end
+async def test_the_output_limit_is_named_and_the_cut_answer_is_kept(lab, agent):
+    async with open_chat(lab, agent) as chat:
+        notice = (await chat.say("CUT{{}}")).content
+    assert b"output limit cut off its answer; ask it to continue" in notice
+    assert b"half an answ" in notice
 
 
 async def test_claudes_compaction_is_reported_as_it_ended(lab):

@@ -239,6 +239,7 @@ def test_a_day_that_starts_in_a_subfolder_loses_no_turn(agent, sandbox):
             assert_keeps_work_apart(phone, Phone(lab, base))
             if agent == "codex":
                 refusal = "ERROR{{The encrypted content gAAA could not be verified.}}"
+                refusal += " CODE{{invalid_encrypted_content}}"
                 assert "!handoff back" in phone.say(f"HTTP400 {refusal}", "another account")
                 phone.say("!handoff back", "is back in")
                 assert phone.tell("returned") == "earlier,returned"

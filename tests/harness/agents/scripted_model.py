@@ -17,6 +17,9 @@ Directives in the newest user message select the response:
 | `HTTP400`            | fail with that status; with a tool call, after its result       |
 | `REVIEW{{allow}}`    | the outcome of Codex's automatic review: `allow` or `deny`      |
 | `ERROR{{text}}`      | the message of that failure                                     |
+| `CODE{{code}}`       | its code                                                        |
+| `CUT{{}}`            | end each reply at the output limit, also if asked to continue   |
+| `EMPTY{{}}`          | return nothing at all, also if asked again                      |
 
 In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default reply lists every
 `WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
@@ -65,6 +68,7 @@ class Response:
     namespace: str | None = None
     id: str = field(default_factory=lambda: uuid.uuid4().hex)
     model: str = ""
+    is_cut: bool = False
 
 
 def transcript(body):
@@ -174,6 +178,12 @@ def reply_chunks(prompt, body, directory):
     yield f"remembered: {','.join(words) or 'nothing'}" if said is None else said
 
 
+def find_ending(body):
+    """Return `CUT` or `EMPTY`. Either lasts through the agent's own prompts, until a `SAY`."""
+    found = re.findall(r"\b(CUT|EMPTY|SAY)\{\{", json.dumps(body))
+    return found[-1] if found and found[-1] != "SAY" else None
+
+
 def answer_housekeeping(text, body):
     verdicts = re.findall(r"REVIEW\{\{(\w+)", json.dumps(body))
     if verdicts and "APPROVAL REQUEST END" in text:
@@ -208,6 +218,8 @@ def anthropic_events(response):
             yield {"type": "content_block_delta", "index": index, "delta": delta}
         yield {"type": "content_block_stop", "index": index}
     reason = "tool_use" if response.tool else "end_turn"
+    if response.is_cut:
+        reason = "max_tokens"
     yield {"type": "message_delta", "delta": {"stop_reason": reason}, "usage": USAGE}
     yield {"type": "message_stop"}
 
@@ -237,7 +249,11 @@ def responses_events(response):
             item["namespace"] = response.namespace
         yield {"type": "response.output_item.done", "output_index": 1, "item": item}
     usage = USAGE | {"total_tokens": 2}
-    yield {"type": "response.completed", "response": {"id": response.id, "usage": usage}}
+    end = {"id": response.id, "usage": usage}
+    if response.is_cut:
+        end["incomplete_details"] = {"reason": "max_output_tokens"}
+    kind = "response.incomplete" if response.is_cut else "response.completed"
+    yield {"type": kind, "response": end}
 
 
 def chat_events(response):
@@ -250,7 +266,8 @@ def chat_events(response):
     if response.tool:
         call = {"index": 0, "id": response.id, "type": "function"}
         yield event(role="assistant", tool_calls=[call | {"function": openai_function(response)}])
-    yield event("tool_calls" if response.tool else "stop")
+    reason = "tool_calls" if response.tool else "stop"
+    yield event("length" if response.is_cut else reason)
 
 
 def gemini_event(part, **more):
@@ -262,7 +279,7 @@ def gemini_events(response):
         yield gemini_event({"text": chunk})
     if response.tool:
         yield gemini_event({"functionCall": {"name": response.tool, "args": response.arguments}})
-    yield gemini_event({"text": ""}, finishReason="STOP")
+    yield gemini_event({"text": ""}, finishReason="MAX_TOKENS" if response.is_cut else "STOP")
 
 
 KEY_HEADERS = ("Authorization", "X-Api-Key", "X-Goog-Api-Key")
@@ -310,6 +327,10 @@ class Handler(BaseHTTPRequestHandler):
         if (limit := directory / "usage-limit").exists():
             self.send_usage_limit(int(limit.read_text()))
             return
+        if ending := find_ending(body):
+            chunks = ["half an answ"] if ending == "CUT" else []
+            self.respond(Response(chunks, is_cut=ending == "CUT"), body)
+            return
         call = tool_call(text, body) if role == "user" else None
         if role == "running script":  # after 30 s, also of waiting for an approval
             self.respond(call_tool("wait", {"cell_id": text}, body), body)
@@ -321,6 +342,8 @@ class Handler(BaseHTTPRequestHandler):
         if call is None and (status := number("HTTP", prompt)):
             message = argument("ERROR", prompt) or "scripted failure"
             error = {"type": "invalid_request_error", "message": message}
+            if code := argument("CODE", prompt):
+                error["code"] = code
             self.send_json({"type": "error", "error": error}, status)
         elif role == "tool" and call:
             self.respond(call, body)

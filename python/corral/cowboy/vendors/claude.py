@@ -36,6 +36,7 @@ _OWN_TEXTS: Final = ("<command-", "<local-command-", "<bash-", "<task-", "[Reque
 _FAILURES: Final = {
     "authentication_failed": Failure.LOGIN,
     "billing_error": Failure.CREDIT,
+    "max_output_tokens": Failure.OUTPUT_LIMIT,
     "model_not_found": Failure.MODEL,
     "overloaded": Failure.SERVER,
     "rate_limit": Failure.LIMIT,
@@ -201,6 +202,8 @@ class Claude(Vendor):
             yield Mark.DIRECTORY_CHANGE
 
     def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        if "context window" in text:  # it has the kind of the output limit
+            return None
         return _FAILURES.get(str(data.get("errorKind")))
 
     def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:

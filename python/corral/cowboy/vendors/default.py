@@ -77,6 +77,7 @@ class Failure(Enum):
     CREDIT = auto()
     LIMIT = auto()
     MODEL = auto()
+    OUTPUT_LIMIT = auto()
     SERVER = auto()
     SESSION_IN_USE = auto()
 

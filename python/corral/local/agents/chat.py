@@ -34,6 +34,7 @@ if not __package__ and Path(__file__).resolve().match("corral/local/agents/chat.
 
 from corral.core.chat import commands
 from corral.core.chat.spelling import parse_prompt
+from corral.core.wire import account_limits
 from corral.cowboy.system_prompt import SYSTEM_VARIABLE
 from corral.local.agents.chat_commands import run_command
 from corral.local.agents.chat_date import add_date, describe_today
@@ -80,6 +81,12 @@ TIMED_OUT = "the model server did not answer within the turn's timeout (turn_tim
 BAD_KEY = "the model server refused the API key; the operator must set a valid OPENAI_API_KEY"
 FORBIDDEN = "the model server denied access; the operator must check the API key and the model"
 NO_CREDIT = "the model account is out of credit or quota; ask the operator to add some"
+SPEND_CAP = "the model account has reached a spend limit; ask the operator to raise it"
+LONG_CONTEXT = (
+    "a context this long needs extra usage on the model account; "
+    "send /clear or a shorter message, or ask the operator to turn on extra usage"
+)
+NOT_IN_PLAN = "the model account's plan does not include this use; ask the operator to change it"
 RATE_LIMITED = "the model server's rate limit is reached; send this again later"
 LOADING = "the model server is still loading the model; send this again later"
 BUSY = "the model server is overloaded or unavailable; send this again later"
@@ -101,7 +108,7 @@ _TOO_LONG = (
     r"|reduce the length|max_new_tokens"
 )
 _NO_CREDIT = (
-    r"insufficient.(quota|credit|funds|balance)|credit balance|out of credit|billing.hard.limit"
+    r"insufficient.(quota|credit|funds|balance)|credit balance|out of credit"
     r"|exceeded your current quota(?!.*retry)"
 )
 _NO_MODEL = (
@@ -115,6 +122,9 @@ _ANY = range(1000)
 _ERRORS = (
     ((401,), "", BAD_KEY, 0),
     ((402,), "", NO_CREDIT, 0),
+    (_ANY, account_limits.LONG_CONTEXT, LONG_CONTEXT, 0),
+    (_ANY, account_limits.SPEND_CAP, SPEND_CAP, 0),
+    (_ANY, account_limits.NOT_IN_PLAN, NOT_IN_PLAN, 0),
     (_ANY, _NO_CREDIT, NO_CREDIT, 0),
     ((429,), r"request too large", TOO_LONG, 0),  # for one minute's tokens: waiting cannot help
     ((429,), r"per.day", RATE_LIMITED, RETRY_BRIEFLY_S),

@@ -5,6 +5,7 @@ import base64
 import json
 import os
 import re
+import time
 from dataclasses import replace
 
 import pytest
@@ -15,7 +16,7 @@ from corral.cowboy.attachments import Attachment
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.content import IMAGE_MAX_BYTES, prompt_blocks
-from corral.cowboy.runner.acp.errors import describe_cause
+from corral.cowboy.runner.acp.errors import ErrorSigns, describe_cause
 from corral.cowboy.runner.acp.output.transcript import CUT_OFF, Transcript
 from corral.cowboy.runner.acp.questions import approvals
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
@@ -325,3 +326,34 @@ def test_secrets_are_found_in_variables_logins_and_credentials(tmp_path):
 )
 def test_a_models_error_gets_a_cause_and_a_next_step(error, advice):
     assert advice in describe_cause(error, "claude-agent-acp")
+
+
+@pytest.mark.parametrize(
+    ("error", "kind", "advice"),
+    [
+        ("Usage credits required for 1M context · turn them on", "rate_limit", "extra usage"),
+        ("429 Extra usage is required for long context requests.", "rate_limit", "extra usage"),
+        ("You've hit your monthly spend limit · raise it", "rate_limit", "spend limit"),
+        ("-32003 You hit your spend cap set in your workspace.", None, "spend limit"),
+        ("-32003 Your API project has reached its spend limit.", None, "spend limit"),
+        ("-32003 To use Codex with your ChatGPT plan, upgrade to Plus", None, "change the plan"),
+        ("429 Request too large for x on tokens per min (TPM)", "rate_limit", "/compact"),
+        ("The response exceeded the 8 output token maximum", "max_output_tokens", "output limit"),
+        ("Incomplete response returned, reason: max_output_tokens", None, "output limit"),
+        ("The model has reached its context window limit.", "max_output_tokens", "/compact"),
+    ],
+)
+def test_an_error_that_waiting_cannot_cure_has_its_own_step_and_no_reset(error, kind, advice):
+    signs = ErrorSigns()
+    limit = {"status": "rejected", "rateLimitType": "five_hour", "resetsAt": time.time() + 600}
+    signs.update({"_meta": {"_claude/rateLimit": limit}})
+    assert advice in signs.describe(error, {"errorKind": kind}, "")
+    assert signs.resets_at_ms == 0
+
+
+def test_a_lack_of_credit_is_a_usage_limit_only_with_a_reset():
+    limit = {"errorKind": "rate_limit"}
+    for error in ("You're out of extra usage", "You've hit your monthly spend limit"):
+        assert "ask the operator" in ErrorSigns().describe(error, limit, "")
+        with_reset = f"{error} · your session limit resets 8am (UTC)"
+        assert "resets on" in ErrorSigns().describe(with_reset, limit, "")

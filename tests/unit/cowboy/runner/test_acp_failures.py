@@ -37,7 +37,7 @@ def test_the_reset_time_is_read_in_the_agents_zone(epoch_s, words, expected):
     [
         ("Buy credits", {"codexErrorInfo": "usageLimitExceeded"}, "usage limit"),
         ("Quota exceeded.", {"codexErrorInfo": "usageLimitExceeded"}, "out of credit"),
-        ("-32003 You hit your spend cap", {"poolId": "credits"}, "usage limit"),
+        ("-32003 You hit your spend cap", {"poolId": "credits"}, "spend limit"),
         ("-32003 Quota exceeded.", None, "out of credit"),
         ("weekly limit, resets 3pm (UTC)", {"errorKind": "rate_limit"}, "weekly usage limit"),
         ("See billing", {"errorKind": "authentication_failed"}, "ANTHROPIC_API_KEY"),

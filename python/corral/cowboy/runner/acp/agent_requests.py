@@ -76,6 +76,7 @@ class Responder:
         redacted = self.secrets.redact_json(tool_call)
         permission = Permission(redacted, asyncio.Future(), offered, cwd=self.cwd)
         call = self.work.block(call_id, tool_call)
+        self.prompt.expects_reply = False
         if self.is_interrupted:
             return permission.response
         if not self._can_ask:

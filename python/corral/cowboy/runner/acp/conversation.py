@@ -17,7 +17,7 @@ from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import crashpoints, errors
 from corral.cowboy.runner.acp.agent_requests import Responder
 from corral.cowboy.runner.acp.connection import Connection
-from corral.cowboy.runner.acp.content import explain_unheard_audio
+from corral.cowboy.runner.acp.content import explain_unheard_audio, is_slash_command
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.output import late_output
 from corral.cowboy.runner.acp.output.background import Background
@@ -531,6 +531,7 @@ class Conversation:
         await self.late.wait_until_silent()
         if prompt.is_cancelled:
             return "cancelled"
+        prompt.expects_reply = not is_slash_command(text)
         self._begin_prompt(prompt, request)
         return await self._exchange_prompts(prompt, request, text)
 

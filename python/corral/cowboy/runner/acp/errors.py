@@ -4,6 +4,7 @@ import re
 from datetime import UTC, datetime
 from typing import Any
 
+from corral.core.wire import account_limits
 from corral.core.wire.usage_limits import describe_limit, find_reset
 from corral.cowboy.runner.acp.reset_times import read_reset
 from corral.cowboy.runner.protocol import RunOutcome
@@ -22,6 +23,25 @@ _TOO_LONG = (
     "the conversation is too long for the model; send /compact, or /clear to start a new one"
 )
 _LIMIT = "the model's rate or usage limit is reached; send this again later"
+_LONG_CONTEXT = (
+    "a context this long needs extra usage on its model account; send /compact, "
+    "choose another model with !model, or ask the operator to turn on extra usage"
+)
+_SPEND_CAP = (
+    "its model account has reached a spend limit; "
+    "ask the operator to raise it, then send this again"
+)
+_NOT_IN_PLAN = (
+    "its model account's plan does not include this use; "
+    "choose another model with !model, or ask the operator to change the plan"
+)
+_TOO_LARGE = (
+    "the conversation exceeds its model account's limit of tokens per minute; "
+    "send /compact or /clear, or ask the operator to raise the limit"
+)
+_OUTPUT_LIMIT = (
+    "the model's output limit cut off its answer; ask it to continue, or to work in smaller parts"
+)
 _MODEL = "the model is not available; choose another with !model, or ask the operator"
 _OUTDATED = (
     "its ACP adapter is too old for this model; ask the operator to update the adapter, "
@@ -38,21 +58,33 @@ _CAUSE_OF_FAILURE = {
     Failure.CREDIT: _CREDIT,
     Failure.LIMIT: _LIMIT,
     Failure.MODEL: _MODEL,
+    Failure.OUTPUT_LIMIT: _OUTPUT_LIMIT,
     Failure.SERVER: _SERVER,
     Failure.SESSION_IN_USE: SESSION_IN_USE,
 }
+# Adapters give these the code of another failure.
+_WITHOUT_CODE = (_OUTDATED, _LONG_CONTEXT, _SPEND_CAP, _NOT_IN_PLAN, _TOO_LARGE)
+_OUT_OF_CREDIT = re.compile(
+    r"out of (credit|(extra )?usage)|credit balance|insufficient.(quota|funds|balance)",
+    re.IGNORECASE,
+)
 _LIMIT_NAMES = {"five_hour|session limit": "session usage", "seven_day|weekly": "weekly usage"}
 # The first match wins. A subscription's limit comes with an offer of credits.
 _CAUSES = {
     r"invalid.encrypted.content|encrypted.content.{0,200}"
-    r"(could not be|did not match|organi[sz]ation)": _OTHER_ACCOUNT,
+    r"(could not be|did not match|organi[sz]ation)|or account encrypted": _OTHER_ACCOUNT,
     r"does not support this model|model requires a newer version|version.too.old": _OUTDATED,
     r"(session|thread).{0,60}(is|already) (in use|locked|open elsewhere)": SESSION_IN_USE,
+    account_limits.LONG_CONTEXT: _LONG_CONTEXT,
+    account_limits.SPEND_CAP: _SPEND_CAP,
+    account_limits.NOT_IN_PLAN: _NOT_IN_PLAN,
+    r"request too large.{0,200}tokens per min": _TOO_LARGE,
     r"hit your.{0,20} limit|usage.limit.reached": _LIMIT,
     r"credit|billing|insufficient.(quota|funds|balance)|payment.required|^402\b": _CREDIT,
     r"(?<!took )(?<!taking )(?<!name )too.long|too.many.tokens"
     r"|context.?(length|window|size|overflow)|maximum number of tokens": _TOO_LONG,
     r"(rate|usage|your).?limit|too.many.requests|quota|resource.exhausted|\b429\b": _LIMIT,
+    r"output.token.(maximum|limit)|reason: max.(output.)?tokens": _OUTPUT_LIMIT,
     r"api.?key|authenticat|unauthori[sz]ed|token.{0,12}(expired|revoked)|/login|\b401\b": LOGIN,
     r"model.{0,60}(not.found|not.exist|not.supported)|(unknown|invalid|unsupported).model": _MODEL,
     r"overloaded|unavailable|server.error|bad.gateway|high.demand|at.capacity"
@@ -132,7 +164,7 @@ class ErrorSigns:
             return missing
         failure = classify_error(error, data)
         cause = describe_cause(error, agent_name)
-        if failure and cause != _OUTDATED:  # an old adapter has no code for that
+        if failure and cause not in _WITHOUT_CODE:
             cause = _CAUSE_OF_FAILURE[failure]
         if cause == _LIMIT:
             return self._describe_limit(error[:_SEARCHED_MAX_CHARS])
@@ -142,7 +174,7 @@ class ErrorSigns:
         kind, epoch_s = self._limit
         reset = read_reset(epoch_s, error, self._time_zone, datetime.now(UTC))
         if reset is None:
-            return _LIMIT
+            return _CREDIT if _OUT_OF_CREDIT.search(error) else _LIMIT
         self.resets_at_ms = round(reset.timestamp() * 1000)
         for pattern, name in _LIMIT_NAMES.items():
             if re.search(pattern, kind or error):

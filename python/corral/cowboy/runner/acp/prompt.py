@@ -20,7 +20,8 @@ from corral.cowboy.vendors.registry import has_mark
 TRAILING_QUIET_S = 0.5
 TRAILING_MAX_S = 3.0
 
-_OUTPUTS = ("agent_message_chunk", "agent_thought_chunk", "tool_call", "tool_call_update", "plan")
+_ACTIONS = ("tool_call", "tool_call_update", "plan")
+_OUTPUTS = ("agent_message_chunk", "agent_thought_chunk", *_ACTIONS)
 
 
 class State(Enum):
@@ -63,6 +64,7 @@ class Prompt:
     is_steered: bool = False  # it was sent a correction
     outputs: int = 0  # the updates that come from a model
     has_delegated: bool = False  # it has started a subagent
+    expects_reply: bool = False  # it was sent, is no command, and no tool has run
 
     @property
     def is_running(self) -> bool:
@@ -126,6 +128,8 @@ class Prompt:
         self.allowances.observe(update)
         if has_mark(update, Mark.DELEGATION):
             self.has_delegated = True
+        if update.get("sessionUpdate") in _ACTIONS:
+            self.expects_reply = False
         self.updates += 1
         if update.get("sessionUpdate") in _OUTPUTS:
             self.outputs += 1

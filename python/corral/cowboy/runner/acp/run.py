@@ -54,8 +54,10 @@ WITHDRAWAL_REPEAT_MAX_S = open_questions.WITHDRAWAL_REPEAT_MAX_S
 
 COMPACTED = "The agent compacted the conversation."
 NO_REPLY = "The agent ended without a reply."
+EMPTY_RESPONSE = "its model returned nothing; retry, or choose another model with !model"
 _STOP_NOTES = {
-    "max_tokens": "The agent stopped at its token limit.",
+    "max_tokens": "The agent stopped at the model's output limit. "
+    "Ask it to continue, or to work in smaller parts.",
     "max_turn_requests": "The agent stopped at its limit of model requests.",
     "refusal": "The agent refused to continue.",
     "cancelled": "The agent stopped before it finished.",
@@ -185,13 +187,14 @@ class AcpRun(BaseRun):
         if self._is_safe_stop(conversation, result):
             result = replace(result, safe_stop_ms=wall_ms())
         result = replace(result, work=self._settle_work(conversation, result))
-        if result.outcome == RunOutcome.AGENT_ERROR and not (self._is_answer or result.work):
-            result = replace(result, nothing_ran=prompt.has_failed_before_work)
+        is_early = prompt.has_failed_before_work and not (self._is_answer or result.work)
+        if result.outcome == RunOutcome.AGENT_ERROR and is_early:
+            result = replace(result, nothing_ran=True)
         return result
 
     async def _settle_processes(self, conversation: Conversation, result: RunResult) -> str:
         """Stop what must not outlive the turn. Return what its notice says about the rest."""
-        if result.outcome in REPLY_OUTCOMES:
+        if result.outcome in REPLY_OUTCOMES or result.detail == EMPTY_RESPONSE:
             return ""
         is_cancelled = result.outcome == RunOutcome.KILLED and self._cause is Cause.KILL
         if is_cancelled or result.outcome == RunOutcome.TIMEOUT:
@@ -398,11 +401,22 @@ class AcpRun(BaseRun):
         elif compaction == "completed" and not has_text:
             transcript.add_paragraph(COMPACTED)
         conversation.attach_schedule_requests()
+        if self._has_returned_nothing(conversation):
+            notes, _ = transcript.build_reply()
+            failure = notice(RunOutcome.AGENT_ERROR, EMPTY_RESPONSE)
+            return replace(failure, reply=notes, nothing_ran=True)
         text, files = transcript.build_reply()
         if not (text.strip() or files):  # a clean stop does not show that anything was done
             text = NO_REPLY.encode()[: rules.reply_max_bytes]
         outcome = RunOutcome.FAILED if has_failed else RunOutcome.COMPLETED
         return with_attachments(rules, RunResult(outcome, text, "", went=True), files)
+
+    def _has_returned_nothing(self, conversation: Conversation) -> bool:
+        """Whether the model owed a reply, and has neither written nor done anything."""
+        prompt = conversation.current
+        if self._is_answer or prompt.result != "end_turn" or not prompt.expects_reply:
+            return False
+        return not (prompt.transcript.has_output or prompt.transcript.may_be_quiet)
 
     def _explain_exit(self, connection: Connection) -> RunResult:
         end = connection.exit

@@ -20,6 +20,7 @@ Each line of a prompt is one step:
     show KEY         reply with `mode`, `cwd`, `sessionId`, `prompt` or `mcpServers`
     error TEXT       end the prompt with an error
     end              end the prompt, so that the next steps are late output
+    /silent          do nothing, as some commands do
     pause            wait until the test resumes the agent, as after `end`
 
 Any other line is echoed.
@@ -162,6 +163,8 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
         case "pause":
             with open(os.environ["CONTINUE"], "rb", buffering=0) as fifo:  # noqa: PTH123
                 fifo.read(1)
+        case "/silent":
+            pass
         case _:
             say(line)
 
@@ -246,6 +249,8 @@ def handle(request):
             steps = [block["text"] for block in params["prompt"] if "text" in block][-1].split("\n")
             if name:
                 extend_history(f"{steps[0]}\n")
+            if steps[0].startswith(("sh ", "at-exit ", "enter ", "steer ", "end")):
+                update("plan", entries=[])  # a sign of work, as these steps may show no other
             for step in steps:
                 run_step(step, request["id"])
             if not any(step.startswith(("end", "error ")) for step in steps):

@@ -2,7 +2,8 @@
 
 import json
 
-from corral.cowboy.runner.acp.run import COMPACTED, NO_REPLY
+from corral.cowboy.quiet import QUIET_REPLY
+from corral.cowboy.runner.acp.run import COMPACTED, EMPTY_RESPONSE, NO_REPLY
 
 
 def report_compaction(status):
@@ -21,3 +22,18 @@ async def test_a_compaction_succeeds_only_if_the_agent_says_so(runner):
     failed = await runner.run(report_compaction("failed"))
     assert failed.outcome == "failed"
     assert failed.reply == b"The agent could not compact the conversation.\n\nAPI error 404"
+
+
+async def test_a_model_that_returns_nothing_fails_unless_no_reply_is_due(runner):
+    await runner.start()
+    thought = {"sessionUpdate": "agent_thought_chunk", "content": {"type": "text", "text": "Hm"}}
+    for script in (
+        'update {"sessionUpdate": "session_info_update"}',
+        f"update {json.dumps(thought)}",
+    ):
+        failed = await runner.run(script)
+        assert (failed.outcome, failed.detail) == ("agent_error", EMPTY_RESPONSE)
+        assert failed.nothing_ran
+    quiet = json.dumps(thought | {"instruction": QUIET_REPLY})
+    for script in ("tool edit a.txt", "todo completed", f"update {quiet}", "/silent"):
+        assert await runner.say(script) == NO_REPLY, script

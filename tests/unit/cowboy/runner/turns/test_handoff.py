@@ -191,7 +191,9 @@ async def test_a_chat_says_so_if_a_terminals_branch_may_have_replaced_its_turns(
 
 async def test_another_accounts_session_fails_with_the_way_back(runner):
     await start(runner)
-    refusal = {"code": -32603, "message": "The encrypted content gAAA could not be verified."}
+    # Codex's adapter puts its own words in place of the code `invalid_encrypted_content`.
+    reworded = "It can't read earlier reasoning, which another provider or account encrypted."
+    refusal = {"code": -32603, "message": reworded}
     assert "!handoff back" in repr(await runner.run(f"error {json.dumps(refusal)}"))
 
 

@@ -99,6 +99,11 @@ class Transcript:
         return len(self.text) > self._rules.reply_max_bytes or self._dropped_bytes > 0
 
     @property
+    def has_output(self) -> bool:
+        """Whether the agent has given text or a file, also one that cannot be sent."""
+        return bool(self.has_answer or self.files or self._pending_links or self._file_notes)
+
+    @property
     def may_end_in_secret(self) -> bool:
         return self._secrets.safe_length(self.text) < len(self.text)
 
