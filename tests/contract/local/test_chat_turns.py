@@ -380,6 +380,14 @@ def test_the_sender_is_told_of_an_unsure_encoding(talk, encoding, names):
         assert "UTF-8" in reply
 
 
+@pytest.mark.suite("quick")
+def test_the_model_is_told_of_every_guessed_encoding(talk):
+    guessed = {"cp1250": True, "utf-16-le": True, "utf-16": False, "utf-8": False}
+    for encoding, is_guess in guessed.items():
+        talk.say("/clear Hi", files={"a.csv": format_table("Kovač").encode(encoding)})
+        assert ("a.csv is not UTF-8. Its encoding is a guess" in talk.requests[0][-1]) == is_guess
+
+
 def test_western_and_unicode_files_get_no_note(talk):
     western = (
         "Müller Größe süß Straße créée à où çà l’été «été» ½ cœur Noël São ações açúcar ¿Qué? ¡Él! "

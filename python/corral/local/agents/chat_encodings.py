@@ -9,6 +9,7 @@ import contextlib
 import re
 
 _WESTERN = "cp1252"
+_GUESSES = {_WESTERN: "Windows-1252", "utf-16-le": "UTF-16", "utf-16-be": "UTF-16"}
 _BYTE_ORDER_MARKS = {
     (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "utf-32",
     (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE): "utf-16",
@@ -46,6 +47,11 @@ def decode_text(data: bytes) -> str | None:
 
 def is_binary(data: bytes) -> bool:
     return _BINARY.search(data.decode("latin-1")) is not None
+
+
+def name_guessed_encoding(data: bytes) -> str:
+    """Return the encoding that `decode_text` uses, unless the file is UTF-8 or names its own."""
+    return _GUESSES.get(_find_encoding(data) or "", "")
 
 
 def is_encoding_unsure(data: bytes) -> bool:

@@ -8,7 +8,12 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.text import sanitise_file_name
-from corral.local.agents.chat_encodings import decode_text, is_binary, is_encoding_unsure
+from corral.local.agents.chat_encodings import (
+    decode_text,
+    is_binary,
+    is_encoding_unsure,
+    name_guessed_encoding,
+)
 
 TEXT_FILE_MAX_BYTES = 256 * 1024
 PICTURE_MAX_BYTES = 8 * 1024 * 1024
@@ -16,6 +21,11 @@ PICTURE_MAX_BYTES = 8 * 1024 * 1024
 UNSURE_NOTE = (
     "(I am unsure of the encoding of `{}`, so I may have misread some letters. "
     "Save it as UTF-8 and send it again.)"
+)
+
+_GUESS_NOTE = (
+    "[{} is not UTF-8. Its encoding is a guess ({}), so non-ASCII letters and symbols may be "
+    "wrongly decoded. Say so if your answer depends on them.]"
 )
 
 Content = str | list[dict[str, Any]]
@@ -36,7 +46,8 @@ class Message:
     pictures: dict[str, str] = field(default_factory=dict)  # data URLs
     unread: dict[str, str] = field(default_factory=dict)  # the reasons
     may_be_unseen: bool = False  # the server may have dropped the pictures
-    unsure: list[str] = field(default_factory=list)  # the texts that may be wrongly decoded
+    unsure: list[str] = field(default_factory=list)  # the texts that look wrongly decoded
+    guessed: dict[str, str] = field(default_factory=dict)  # the texts' encodings, if guessed
 
     def add_file(self, path: Path) -> None:
         with path.open("rb") as file:
@@ -55,6 +66,8 @@ class Message:
             self.unread[path.name] = f"it is larger than {TEXT_FILE_MAX_BYTES // 1024} KiB"
         else:
             self.texts[path.name] = text
+            if encoding := name_guessed_encoding(data):
+                self.guessed[path.name] = encoding
             if is_encoding_unsure(data):
                 self.unsure.append(path.name)
 
@@ -74,7 +87,7 @@ class Message:
         parts = [f"Message from {self.sender}:\n{self.prompt}" if self.sender else self.prompt]
         for name, text in self.texts.items():
             parts.append(f"[Attached file {name}]\n{text}\n[End of {name}]")
-        parts += [f"[Non-ASCII letters in {name} may be wrongly decoded.]" for name in self.unsure]
+        parts += [_GUESS_NOTE.format(name, encoding) for name, encoding in self.guessed.items()]
         parts += [f"[Attached picture {name}. {about_pictures}]" for name in self.pictures]
         parts += [f"[You cannot see the attached {name}. Do not guess.]" for name in self.unread]
         return "\n\n".join(part for part in parts if part)
