@@ -1,6 +1,7 @@
 """Render an agent's Markdown as the HTML subset of the Matrix specification.
 
-Raw HTML stays text. Images become links, because clients load only `mxc:` images.
+Raw HTML stays text, except for `<br>` in a table's cell, which has no other line break. Images
+become links, because clients load only `mxc:` images.
 """
 
 import functools
@@ -25,6 +26,7 @@ _FENCE_INDENT_MAX: Final = 3
 _MARKUP: Final = re.compile(r"[*_`~\[<>#|$\\]|^ {0,3}(?:[-+=\t]|\d{1,9}[.)])|^ {4}", re.MULTILINE)
 _CODE_SPAN: Final = re.compile(r"(?<!`)(`++)[^`]++\1")
 _TABLE_NEWLINE: Final = re.compile(r"(</?t(?:head|body|r|h|d)>|<table>)\n")
+_BREAK: Final = re.compile(r"<br ?/?>", re.IGNORECASE)
 _PIPE: Final = re.compile(r"(?<!\\)\|")
 _DELIMITERS: Final = re.compile(r"\*+|_+|~+")
 _LINK_TARGET: Final = re.compile(r"\]\([^ \n]*")
@@ -67,6 +69,7 @@ def _parser(*, inline: bool) -> "MarkdownIt":
     parser.inline.ruler.before("escape", "maths", literals.parse_inline_maths)
     parser.inline.ruler.before("escape", "backslash", literals.keep_backslash)
     parser.inline.ruler.before("emphasis", "cjk_bold", markdown_cjk.parse_bold_mark)
+    parser.inline.ruler.before("autolink", "break_tag", _parse_break_tag)
     every_line = ["paragraph", "blockquote", "list"]
     parser.block.ruler.before("table", "budget", _charge_block, {"alt": every_line})
     parser.inline.ruler.before("text", "budget", _charge_inline)
@@ -74,6 +77,24 @@ def _parser(*, inline: bool) -> "MarkdownIt":
         parser.disable(["inline", "text_join"])
     parser.parse("text", {"budget": RenderBudget("")})  # the first parse is not thread-safe
     return parser
+
+
+def _parse_break_tag(state: "StateInline", silent: bool) -> bool:
+    """As a rule of its own, it sees no tag that is escaped or in code."""
+    tag = _BREAK.match(state.src, state.pos, state.posMax)
+    if tag is None:
+        return False
+    if not silent:
+        state.push("break_tag", "", 0).content = tag[0]
+    state.pos = tag.end()
+    return True
+
+
+def _settle_break_tags(blocks: list["Token"]) -> None:
+    for opening, block in itertools.pairwise(blocks):
+        for token in block.children or ():
+            if token.type == "break_tag":
+                token.type = "hardbreak" if opening.type in ("td_open", "th_open") else "text"
 
 
 def _charge_block(state: "StateBlock", _start: int, _end: int, _silent: bool) -> bool:
@@ -111,6 +132,7 @@ def render_html(text: str, budget: RenderBudget) -> str | None:
         return None
     parser = _parser(inline=True)
     blocks = _parse(text, budget)
+    _settle_break_tags(blocks)
     for block in blocks:
         if any(token.level > _NESTING_MAX for token in block.children or ()):
             raise TooComplexError

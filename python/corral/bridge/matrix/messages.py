@@ -15,6 +15,7 @@ from corral.bridge.matrix.fields import as_dict
 from corral.bridge.matrix.render_budget import RenderBudget, TooComplexError
 from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import Artifact, Content, Place
+from corral.core.citations import replace_citations
 
 OUR_ID: Final = "corral.id"
 AUTOMATED: Final = "org.matrix.msc1767.automated"
@@ -437,7 +438,7 @@ def _text_of(reason: str, place: Place) -> str:
 
 def _shown_parts(text: str, *, failed: bool, header: str = "") -> list[_Part]:
     """Cut a reply into its events. If it needs too many, the last says that it was shortened."""
-    clean = storable(text).strip()
+    clean = replace_citations(storable(text)).strip()
     if failed:
         clean = f"{FAILED}\n\n{clean}" if clean else FAILED
     whole = f"{header}\n\n{clean or NOTICES[Reason.ANSWERED]}".lstrip()
@@ -448,7 +449,8 @@ def _shown_parts(text: str, *, failed: bool, header: str = "") -> list[_Part]:
 def _only_part(text: str, room_for: str = "") -> str:
     """Shorten the text to one event, leaving space for the caller to append `room_for`."""
     reserved_bytes = len(room_for) + len(SHORTENED) + 8
-    parts, rest = _cut_parts(storable(text).strip(), PART_MAX_BYTES - reserved_bytes, parts_max=1)
+    clean = replace_citations(storable(text)).strip()
+    parts, rest = _cut_parts(clean, PART_MAX_BYTES - reserved_bytes, parts_max=1)
     first = parts[0].text if parts else ""
     return f"{first}\n\n{SHORTENED}" if rest else first
 

@@ -32,6 +32,33 @@ def test_only_the_specifications_html_is_produced(text, rendered):
     assert to_html(text) == rendered
 
 
+def test_a_break_tag_is_a_line_break_only_in_a_cells_text():
+    rendered = to_html("a<br>b\n\n| h |\n| - |\n| c<br>d<BR />`<br>` \\<br> <br x> <b> |")
+    assert rendered.startswith("<p>a&lt;br&gt;b</p>")
+    cell = "c<br>\nd<br>\n<code>&lt;br&gt;</code> &lt;br&gt; &lt;br x&gt; &lt;b&gt;"
+    assert f"<td>{cell}</td>" in rendered
+
+
+@pytest.mark.parametrize(
+    ("written", "shown"),
+    [
+        ("Yes.«cite¦turn0search0¦turn1view2» No.", "Yes. [source] No."),
+        ("Yes «filecite¦turn0file0¦L1-L5»", "Yes [source: L1-L5]"),
+        ('In «entity¦["city","Paris","in France"]».', "In Paris."),
+        ("«url¦The docs¦https://a.test»", "[url: The docs, https://a.test]"),
+        ("Unfinished «cite¦turn0search0", "Unfinished [source]"),
+        ("`«cite¦turn0search0»`\n```\n«cite¦a»\n```\nAn icon: « »", None),
+    ],
+)
+def test_citation_marks_become_text_outside_code(written, shown):
+    marks = str.maketrans("«¦»", "\ue200\ue202\ue201")
+    text = written.translate(marks)
+    (answer,) = RoomContents().answer(PLACE, text, failed=False, our_id="i")
+    question = RoomContents().threaded(PLACE, text, kind="question", our_id="i")
+    assert answer["body"] == (shown or text)
+    assert question["body"].startswith(shown or text)
+
+
 @pytest.mark.suite("ci")
 @pytest.mark.parametrize(
     ("before", "indent", "fence"),
