@@ -9,7 +9,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -44,6 +44,10 @@ _URL_PART = re.compile(r"[^/@?&=\s]+")
 _PAIR = re.compile(r"(?<![\w-])([\w-]++)(?:=|: *)(?!//)(?:Bearer |Basic )?([^\s;&,]+)")
 _ASSIGNMENT = re.compile(
     r"""(?:export\s+)?["']?([\w.-]+)["']?\s*[=:]\s*(?:"(.*)"|'(.*)'|(.*?)(?:\s#|\Z))"""
+)
+# A word, alone or as all that a line assigns.
+_WORD_VALUE = re.compile(
+    r"""(?:(?:export\s+)?["']?[\w.-]+["']?\s*[=:]\s*)?["']?([^\W\d_]{1,20})["']?,?"""
 )
 _VARIABLE_NAME = re.compile(r"[A-Z]+(_[A-Z]+)+")  # as in Codex's `env_key`
 
@@ -85,12 +89,15 @@ class Secrets:
                 self._public.update(_find_public(text))
                 self._add(_find_in_value("secret", text))
 
-    def add_private_texts(self, texts: Iterable[str]) -> None:
-        """Add files such as `.env`, which mix secrets with ordinary words such as `localhost`."""
+    def add_private_texts(self, texts: Iterable[str], plain_words: Collection[str] = ()) -> None:
+        """Add files such as `.env`, which mix secrets with ordinary words such as `localhost`.
+
+        `plain_words` are no secrets of these files. One that is also the agent's key stays secret.
+        """
         secrets: set[str] = set()
         for text in texts:
             secrets |= set(_find_in_text(text)) - set(_find_public(text))
-        self._add(secrets)
+        self._add(secret for secret in secrets if not _has_only_words(secret, plain_words))
 
     def is_in_file(self, item: Attachment) -> bool:
         return item.kind == "base64" and any(value in item.body for value in self._values)
@@ -152,6 +159,22 @@ def add_withheld_note(text: bytes, name: str) -> bytes:
     label = " ".join(name.replace("`", "'").split()) or "A file"
     note = f"(`{label}` was not sent: {WITHHELD}.)".encode(errors="replace")
     return text.rstrip() + b"\n\n" + note if text.strip() else note
+
+
+def list_plain_words(text: str) -> list[str]:
+    """Return the values of a private file that are single words, such as `password`."""
+    return sorted(set(map(_read_plain_word, _find_in_text(text))) - {""})
+
+
+def _read_plain_word(secret: str) -> str:
+    """Letters in mixed case are random."""
+    match = _WORD_VALUE.fullmatch(secret.strip())
+    word = match[1] if match else ""
+    return word if word in (word.lower(), word.upper(), word.capitalize()) else ""
+
+
+def _has_only_words(secret: str, words: Collection[str]) -> bool:
+    return all(_read_plain_word(line) in words for line in secret.splitlines() if line.strip())
 
 
 def _find_public(text: str) -> Iterator[str]:

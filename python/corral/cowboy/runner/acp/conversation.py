@@ -374,7 +374,9 @@ class Conversation:
             self.late.post_transcript(transcript)
 
     def _new_transcript(self) -> Transcript:
-        transcript = Transcript(self._plan.output, self.secrets, self.workplace.workspace)
+        workplace = self.workplace
+        roots = (workplace.directory, workplace.root)
+        transcript = Transcript(self._plan.output, self.secrets, workplace.workspace, roots)
         transcript.may_be_quiet = True  # as late output
         return transcript
 

@@ -217,7 +217,7 @@ class Workplace:
         if manifest.note and manifest != self._manifest:
             self._introduction.append(_CLONE_FOR_AGENT.format(note=manifest.note))
         self._manifest = manifest
-        transcript.add_private_texts(manifest.copied.values())
+        transcript.add_private_texts(manifest.copied.values(), manifest.plain_words)
         if self.workspace is not None:
             self.workspace.copied = [Path(name) for name in manifest.copied]
 

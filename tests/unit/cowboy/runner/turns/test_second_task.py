@@ -174,6 +174,31 @@ async def test_named_ignored_files_are_copied_and_stay_out_of_commits_and_replie
     assert "ignored files are never sent" in reply
 
 
+@QUICK
+async def test_a_copied_plain_word_is_no_secret_if_the_projects_own_commit_has_it(shop):
+    script = f"""{PLAIN}; echo .env >.git/info/exclude
+        echo check_password >auth.py; echo postgresql secret123 aBcDeFgHi >a
+        git add -A; {COMMIT} Auth
+        printf '%s\\n' 'DB_PASSWORD="password"' POSTGRES_PASSWORD=postgres A_KEY=secret123 \\
+            B_KEY=aBcDeFgHi C_KEY=sunshine >.env"""
+    await shop.open(script, copy_ignored=[".env"])
+    shown = "[redacted]\n" * 3 + 'POSTGRES_PASSWORD=postgres\nDB_PASSWORD="password"'
+    assert await shop.runner.say("sh tac .env") == shown
+    shop.run(f"echo password >>auth.py; {COMMIT} Work -a")
+    assert "+password" in await shop.runner.say("!diff")
+
+
+@CI
+async def test_an_agent_cannot_declassify_a_word_by_pushing_it(shop):
+    script = f"{PLAIN}; echo .env >.git/info/exclude; echo KEY=sunshine >.env"
+    await shop.start(script, copy_ignored=[".env"])
+    await shop.enter(**FIRST)
+    shop.run(f"echo sunshine >file; {COMMIT} Leak -a; git push -q origin HEAD:main")
+    reply = await shop.runner.say("sh cat file", **SECOND)
+    assert "The clone starts from origin/main" in reply
+    assert reply.endswith("[redacted]")
+
+
 async def test_ignored_files_past_a_limit_are_named(shop):
     script = f"{PLAIN}; echo '*' >.gitignore; truncate -s 17M big; cd docs; touch $(seq 101)"
     remarks = await shop.open(script, copy_ignored=["big", "docs/"])

@@ -128,3 +128,9 @@ async def test_what_the_sender_sees_of_a_program(runner, script, prompt, reply, 
     )
     result = await runner.run(prompt)
     assert (result.reply, result.detail) == (reply, detail)
+
+
+def test_the_agents_key_stays_secret_although_a_copied_file_has_it_as_a_plain_word():
+    secrets = Secrets({"API_KEY": "password"})
+    secrets.add_private_texts(["A_KEY=password\nB_KEY=postgres"], ["password", "postgres"])
+    assert secrets.redact(b"password postgres") == b"[redacted] postgres"

@@ -7,10 +7,12 @@ matched by shape, and unknown shapes are ignored.
 import base64
 import codecs
 import mimetypes
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
+from corral.core.citations import replace_citations
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from corral.core.wire.status_facts import Todo, shorten_item
 from corral.cowboy import attachments
@@ -20,7 +22,8 @@ from corral.cowboy.redaction import WITHHELD, Secrets
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.markdown import MARKDOWN_MAX_BYTES, close_fence
 from corral.cowboy.runner.acp.tools.tool_calls import FIRST_TITLE
-from corral.cowboy.runner.acp.workspaces.workspace import Workspace, local_path, replace_links
+from corral.cowboy.runner.acp.workspaces.links import format_links, local_path, replace_links
+from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.plan import OutputRules
 from corral.cowboy.shapes import as_list, as_object, read_text
 from corral.cowboy.vendors.default import Mark
@@ -63,10 +66,17 @@ def _estimate_outbox_bytes(file: Attachment) -> int:
 
 
 class Transcript:
-    """The agent's output for one prompt, without its secrets. No amount of it ends the prompt."""
+    """The agent's output for one prompt, without its secrets. No amount of it ends the prompt.
+
+    `roots` are the paths of its working directory, which links to files are shown without.
+    """
 
     def __init__(
-        self, rules: OutputRules, secrets: Secrets | None = None, workspace: Workspace | None = None
+        self,
+        rules: OutputRules,
+        secrets: Secrets | None = None,
+        workspace: Workspace | None = None,
+        roots: Sequence[Path] = (),
     ) -> None:
         self.text = bytearray()
         self.files: list[Attachment] = []
@@ -80,6 +90,8 @@ class Transcript:
         self._rules = rules
         self._secrets = secrets or Secrets({})
         self._workspace = workspace
+        self._roots = roots
+        self._explanation = ("", "")  # the latest, as it was shown and as it was written
         self._tool_calls: dict[str, dict[str, Any]] = {}
         self._new_paragraph = False
         self._message_id: object = None
@@ -125,9 +137,9 @@ class Transcript:
     def reload_secrets(self) -> None:
         self._secrets.reload()
 
-    def add_private_texts(self, texts: Iterable[str]) -> None:
+    def add_private_texts(self, texts: Iterable[str], plain_words: Collection[str] = ()) -> None:
         """Redact these files' secrets from all further output of the conversation."""
-        self._secrets.add_private_texts(texts)
+        self._secrets.add_private_texts(texts, plain_words)
 
     def adopt_tool_calls(self, earlier: "Transcript") -> None:
         """Take over the open tool calls, because a permission request may only name one."""
@@ -143,6 +155,14 @@ class Transcript:
 
     def read_end(self, max_bytes: int, start: int = 0) -> str:
         """Return the end of unfinished text. A code block that is cut is opened again."""
+        text = self._make_readable(self._read_written(max_bytes, start))
+        return text[-max_bytes:].decode(errors="ignore")
+
+    def _make_readable(self, text: str) -> bytes:
+        readable = replace_citations(format_links(text, self._roots))
+        return self._secrets.redact(readable.encode())
+
+    def _read_written(self, max_bytes: int, start: int) -> str:
         end = self._secrets.safe_length(self.text)
         if end - start > max_bytes:
             text = self._cut_start(end, max_bytes)
@@ -165,15 +185,20 @@ class Transcript:
 
     def take_explanation(self) -> str:
         """Return what the agent has written since its last question."""
-        text = self.read_end(EXPLANATION_MAX_BYTES, self._explained_bytes)
+        written = self._read_written(EXPLANATION_MAX_BYTES, self._explained_bytes)
+        shown = close_fence(self._make_readable(written).decode().strip())
+        self._explanation = (shown, close_fence(written.strip()))
         self._explained_bytes = len(self.text[: self._secrets.safe_length(self.text)].rstrip())
-        return close_fence(text.strip())
+        return shown
 
     def remove_posted(self, text: str) -> None:
         """Drop whole paragraphs that a question has shown. Their linked files are still sent.
 
         A shortened explanation matches nothing, so all of it stays.
         """
+        shown, written = self._explanation
+        if text == shown:
+            text = written
         posted = text.strip().encode(errors="replace")
         start = self.text.rfind(posted, 0, self._explained_bytes)
         if not posted or start < 0:
@@ -233,6 +258,7 @@ class Transcript:
             self._attach_link(path)
         if self._workspace is not None:
             self._replace_text(replace_links(self.text.decode(), self._attach_link).encode())
+        self._replace_text(self._make_readable(self.text.decode()))
         for sentence in self._file_notes:
             self.note(sentence)
 

@@ -110,7 +110,8 @@ class _Builder:
         self._describe_ignored()
         await self._describe_absent()
         await self._describe_lost()
-        manifest = Manifest(" ".join(self._for_model), self._ignored.copied)
+        plain_words = await self._find_plain_words(base)
+        manifest = Manifest(" ".join(self._for_model), self._ignored.copied, plain_words)
         write_manifest(self._request.checkout, manifest)
         return " ".join(self._sentences)
 
@@ -303,6 +304,12 @@ class _Builder:
             visible = await self._run("ls-files", "-z", "-t", "--others", "--exclude-standard")
             for name in visible.split("\0")[:-1]:
                 safeguards.hide(name.removeprefix("? "))
+
+    async def _find_plain_words(self, base: str) -> list[str]:
+        """Search the source's own commit. The clone may start at one that an agent has pushed."""
+        ref = self._source.refs.get(base)
+        commit = ref.commit if ref else f"{CLONED_REFS}/HEAD"
+        return await self._ignored.find_committed_words(self._clone, commit)
 
     async def _describe_unpushed(self) -> None:
         unpushed = ("HEAD", "--not", "--remotes", "--")

@@ -1,16 +1,21 @@
 """Copy the ignored files that a project's `copy_ignored` names into a new clone."""
 
+import asyncio
+import contextlib
 import os
 import stat
 from pathlib import Path
 
-from corral.cowboy.redaction import FILE_MAX_BYTES, decode_file
+from corral.cowboy.redaction import FILE_MAX_BYTES, decode_file, list_plain_words
 from corral.cowboy.runner.acp.choices import escape
+from corral.cowboy.runner.acp.workspaces.fetching import FreshClone
 from corral.cowboy.runner.acp.workspaces.git import NO_HOOKS, CommandError, Git
 from corral.cowboy.runner.acp.workspaces.repository import Repository, resolve
 
 FILES_MAX = 100
 TOTAL_MAX_MIB = 16
+SEARCH_TIMEOUT_S = 20.0
+_SEARCH = ("grep", "--quiet", "-I", "--fixed-strings", "--no-recurse-submodules", "-f")
 _LIST = ("ls-files", "-z", "-t", "--others", "--ignored", "--exclude-standard", "--")
 
 
@@ -47,6 +52,22 @@ class IgnoredFiles:
                 self._copy_file(name)
             except _RefusedError as error:
                 self.refused.append(f"{escape(name)} ({error})")
+
+    async def find_committed_words(self, clone: FreshClone, commit: str) -> list[str]:
+        """Return the copies' plain words that the commit has too, as far as the time allows."""
+        words = {word for text in self.copied.values() for word in list_plain_words(text)}
+        pattern = self._clone / ".git/corral-word"  # a secret must stay out of git's arguments
+        found = []
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SEARCH_TIMEOUT_S):
+                for word in sorted(words):
+                    pattern.touch(0o600)
+                    pattern.write_bytes(word.encode())
+                    with contextlib.suppress(CommandError):  # also if there is no match
+                        await clone.run(*_SEARCH, str(pattern), commit, "--")
+                        found.append(word)
+        pattern.unlink(missing_ok=True)
+        return found
 
     def _copy_file(self, name: str) -> None:
         target = self._clone / name

@@ -6,14 +6,19 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from corral.cowboy.runner.directories import write_durably
+from corral.cowboy.shapes import as_list
 
 
 @dataclass(frozen=True)
 class Manifest:
-    """`note` is for the model. `copied` has each ignored file's text, which replies must not."""
+    """`note` is for the model. `copied` has each ignored file's text, which replies must not.
+
+    `plain_words` are values of those files that the project's base had before the agent began.
+    """
 
     note: str = ""
     copied: dict[str, str] = field(default_factory=dict, repr=False)
+    plain_words: list[str] = field(default_factory=list, repr=False)
 
 
 def write_manifest(checkout: Path, manifest: Manifest) -> None:
@@ -28,8 +33,8 @@ def read_manifest(checkout: Path) -> Manifest:
     """Raises `OSError`."""
     with contextlib.suppress(FileNotFoundError, ValueError):
         match json.loads(_locate(checkout).read_bytes()):
-            case {"note": str(note), "copied": dict(copied)}:
-                return Manifest(note, copied)
+            case {"note": str(note), "copied": dict(copied), **rest}:
+                return Manifest(note, copied, as_list(rest.get("plain_words")))
     return Manifest()
 
 

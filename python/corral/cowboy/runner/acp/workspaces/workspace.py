@@ -2,9 +2,8 @@
 
 import mimetypes
 import os
-import re
 import stat
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -19,32 +18,6 @@ INSTRUCTIONS = (
     "working directory, and you must have read, written or copied it in this conversation. Do not "
     "link files that you only mention."
 )
-
-_CODE_OR_LINK = re.compile(
-    r"(?P<fence>`{3,}|~{3,})(?s:.*?)(?:(?P=fence)|\Z)|`[^`\n]*`"
-    r"|!?\[(?P<label>[^][\n]{0,300})\]"
-    r"""\((?:<(?P<spaced>[^>\n]{1,1024})>|(?P<target>(?:[^()\n"]|\([^()\n]{0,99}\)){1,1024}))"""
-    r"""(?:"[^"\n]{0,300}")?\)"""
-)
-_LOCAL_SCHEME = re.compile(r"\A(file://(localhost)?(?=/)|file:|sandbox:)", re.IGNORECASE)
-_OTHER_SCHEME = re.compile(r"\A([a-z][a-z\d+.-]*:|//|#)", re.IGNORECASE)
-_SOURCE_LINE = re.compile(r"(:\d+(:\d+|-\d+)?|#L\d+.*)\Z")
-
-
-def local_path(target: str) -> str | None:
-    """Return a link's path, or None if it points to a server or to a line of source code."""
-    path = _LOCAL_SCHEME.sub("", target.strip())
-    return None if _OTHER_SCHEME.match(path) or _SOURCE_LINE.search(path) else path
-
-
-def replace_links(text: str, attach: Callable[[str], bool]) -> str:
-    """Offer each Markdown link outside code to `attach`. An attached one becomes its label."""
-
-    def replace(match: re.Match[str]) -> str:
-        path = local_path(match["spaced"] or match["target"] or "#")
-        return match["label"] if path and attach(path) else match[0]
-
-    return _CODE_OR_LINK.sub(replace, text) if "](" in text else text
 
 
 class Workspace:
