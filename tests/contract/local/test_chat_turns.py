@@ -382,9 +382,10 @@ def test_the_sender_is_told_of_an_unsure_encoding(talk, encoding, names):
 
 @pytest.mark.suite("quick")
 def test_the_model_is_told_of_every_guessed_encoding(talk):
-    guessed = {"cp1250": True, "utf-16-le": True, "utf-16": False, "utf-8": False}
-    for encoding, is_guess in guessed.items():
-        talk.say("/clear Hi", files={"a.csv": format_table("Kovač").encode(encoding)})
+    for encoding in ("cp1250", "utf-16-le", "iso2022_jp", "utf-16", "utf-8"):
+        is_guess = encoding not in ("utf-16", "utf-8")
+        table = format_table("Kovač ×2").encode(encoding, errors="ignore")
+        talk.say("/clear Hi", files={"a.csv": table})
         assert ("a.csv is not UTF-8. Its encoding is a guess" in talk.requests[0][-1]) == is_guess
 
 

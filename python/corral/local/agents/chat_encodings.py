@@ -9,7 +9,12 @@ import contextlib
 import re
 
 _WESTERN = "cp1252"
-_GUESSES = {_WESTERN: "Windows-1252", "utf-16-le": "UTF-16", "utf-16-be": "UTF-16"}
+_GUESSES = {
+    _WESTERN: "Windows-1252",
+    "utf-16-le": "UTF-16",
+    "utf-16-be": "UTF-16",
+    "iso2022_jp": "ISO-2022-JP",
+}
 _BYTE_ORDER_MARKS = {
     (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "utf-32",
     (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE): "utf-16",
@@ -79,6 +84,8 @@ def _find_encoding(data: bytes) -> str | None:
     for name, high_bytes in (("utf-16-le", data[1::2]), ("utf-16-be", data[::2])):
         if high_bytes.count(0) > 0.9 * len(high_bytes):  # Latin text without a byte order mark
             encodings.append(name)
+    if b"\x1b$B" in data:  # Japanese in seven bits, which is valid UTF-8 too
+        encodings.append("iso2022_jp")
     encodings.append("utf-8-sig")
     if len(data.decode("ascii", errors="ignore")) > 0.8 * len(data):
         encodings.append(_WESTERN)
