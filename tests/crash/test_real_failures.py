@@ -92,6 +92,13 @@ async def test_the_output_limit_is_named_and_the_cut_answer_is_kept(lab, agent):
     assert b"half an answ" in notice
 
 
+async def test_codexs_link_to_a_line_reads_as_a_relative_path(lab):
+    async with open_chat(lab, "codex") as chat:
+        printed = (await chat.say("RUN{{echo AT=$PWD=}}")).content.decode()
+        link = f"[cart.py]({printed.split('=')[1]}/src/cart.py:2)"
+        assert (await chat.say(f"SAY{{{{{link}}}}}")).content == b"`src/cart.py:2`"
+
+
 async def test_claudes_compaction_is_reported_as_it_ended(lab):
     async with open_chat(lab, "claude") as chat:
         await chat.say("SAY{{one}}")

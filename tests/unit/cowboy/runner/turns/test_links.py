@@ -1,5 +1,6 @@
 """A link to a line of the agent's files reads as a path, and code stays as written."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -51,3 +52,11 @@ async def test_a_question_and_a_reply_show_paths_and_sources_once(runner):
     question = await runner.run(f'{first}\ncall {{}}\nsh echo "[b.py]($PWD/b.py#L3)"')
     assert question.reply.startswith(b"See `src/a.py:2`. [source]\n")
     assert (await runner.answer(question, "yes")).reply == b"`b.py:3`"
+
+
+async def test_a_plan_that_is_also_a_message_is_shown_once(runner):
+    await runner.start()
+    plan = f"Edit [a.py]({await runner.say('show cwd')}/a.py:2)."
+    question = await runner.run(f"{plan}\ncall {json.dumps({'rawInput': {'plan': plan}})}")
+    assert question.reply.startswith(b"Edit `a.py:2`.")
+    assert question.reply.count(b"Edit") == 1

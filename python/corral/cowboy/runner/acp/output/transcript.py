@@ -12,7 +12,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from corral.core.citations import replace_citations
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from corral.core.wire.status_facts import Todo, shorten_item
 from corral.cowboy import attachments
@@ -22,7 +21,7 @@ from corral.cowboy.redaction import WITHHELD, Secrets
 from corral.cowboy.runner.acp.choices import escape
 from corral.cowboy.runner.acp.markdown import MARKDOWN_MAX_BYTES, close_fence
 from corral.cowboy.runner.acp.tools.tool_calls import FIRST_TITLE
-from corral.cowboy.runner.acp.workspaces.links import format_links, local_path, replace_links
+from corral.cowboy.runner.acp.workspaces.links import local_path, make_readable, replace_links
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.plan import OutputRules
 from corral.cowboy.shapes import as_list, as_object, read_text
@@ -159,8 +158,7 @@ class Transcript:
         return text[-max_bytes:].decode(errors="ignore")
 
     def _make_readable(self, text: str) -> bytes:
-        readable = replace_citations(format_links(text, self._roots))
-        return self._secrets.redact(readable.encode())
+        return self._secrets.redact(make_readable(text, self._roots).encode())
 
     def _read_written(self, max_bytes: int, start: int) -> str:
         end = self._secrets.safe_length(self.text)

@@ -1,6 +1,7 @@
 """Permission requests: the question shown to a person, and the meaning of their answer."""
 
 import asyncio
+import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -13,6 +14,7 @@ from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format
 from corral.cowboy.runner.acp.choices import make_visible as make_visible  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.markdown import close_fence, format_duration, shorten
 from corral.cowboy.runner.acp.tools import tool_calls
+from corral.cowboy.runner.acp.workspaces.links import make_readable
 from corral.cowboy.shapes import as_list, as_object, read_text
 from corral.cowboy.vendors.default import CommandFacts
 from corral.cowboy.vendors.registry import VENDORS
@@ -95,7 +97,8 @@ class Permission:
             every_time=every_time if self.remember else "",
             facts=self.facts,
         )
-        if plan := find_plan(self.tool_call).strip():  # Codex also writes it as a message
+        plan = _format_plan(find_plan(self.tool_call), self.cwd).strip()
+        if plan:  # Codex also writes it as a message
             explanation = "" if explanation in plan else close_fence(explanation.replace(plan, ""))
         return f"{explanation.rstrip()}\n\n{text}".lstrip("\n"), attached
 
@@ -208,7 +211,7 @@ def format_question(
 ) -> tuple[str, list[Attachment]]:
     """Return the question as Markdown, with the whole request attached if it is too long."""
     plan = find_plan(tool_call)
-    shown_plan, attached = shorten(plan, "plan.md")
+    shown_plan, attached = shorten(_format_plan(plan, cwd), "plan.md")
     if plan and repeated:
         shown_plan = PLAN_ABOVE
         attached = []
@@ -252,6 +255,10 @@ def _join_alternatives(answers: Sequence[str]) -> str:
     if len(others) > 1:
         return f"{', '.join(others)}, or {last}"
     return " or ".join([*others, last])
+
+
+def _format_plan(plan: str, cwd: Path | None) -> str:
+    return make_readable(plan, [cwd, Path(os.path.realpath(cwd))] if cwd else [])
 
 
 def find_plan(tool_call: Mapping[str, Any]) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path, PurePath
 from urllib.parse import unquote
 
+from corral.core.citations import replace_citations
 from corral.core.prose import replace_in_prose
 
 _LINK = (
@@ -33,6 +34,11 @@ def replace_links(text: str, attach: Callable[[str], bool]) -> str:
         return link["label"] if path and attach(path) else link[0]
 
     return replace_in_prose(_LINK, replace, text) if "](" in text else text
+
+
+def make_readable(text: str, roots: Sequence[Path]) -> str:
+    """Rewrite what only the agent's own interface can show."""
+    return replace_citations(format_links(text, roots))
 
 
 def format_links(text: str, roots: Sequence[Path]) -> str:
