@@ -82,10 +82,7 @@ BAD_KEY = "the model server refused the API key; the operator must set a valid O
 FORBIDDEN = "the model server denied access; the operator must check the API key and the model"
 NO_CREDIT = "the model account is out of credit or quota; ask the operator to add some"
 SPEND_CAP = "the model account has reached a spend limit; ask the operator to raise it"
-LONG_CONTEXT = (
-    "a context this long needs extra usage on the model account; "
-    "send /clear or a shorter message, or ask the operator to turn on extra usage"
-)
+LONG_CONTEXT = "a context this long needs extra usage; send /clear, or ask the operator to add it"
 NOT_IN_PLAN = "the model account's plan does not include this use; ask the operator to change it"
 RATE_LIMITED = "the model server's rate limit is reached; send this again later"
 LOADING = "the model server is still loading the model; send this again later"

@@ -163,9 +163,7 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
         case "pause":
             with open(os.environ["CONTINUE"], "rb", buffering=0) as fifo:  # noqa: PTH123
                 fifo.read(1)
-        case "/silent":
-            pass
-        case _:
+        case _ if line != "/silent":
             say(line)
 
 
