@@ -2,11 +2,13 @@
 
 Such a room gets a gap: two sync positions in the ledger, between which its events still wait on
 the homeserver. Later syncs only extend the gap, so the room keeps its order. A task of its own
-fills the gap. A kill repeats that, which the ledger recognises.
+fills the gap: from the timelines that those syncs returned, or else by paging. A kill repeats that,
+which the ledger recognises.
 """
 
 import asyncio
 import contextlib
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -28,10 +30,12 @@ from corral.core.sqlfiles import load_sql
 SQL: Final = load_sql("corral.bridge", "sql/gaps.sql")
 ROOM_WAIT_S: Final = 1.0  # then the sync goes on, and the room finishes in the background
 RETRY_MAX_S: Final = 15.0
+KEPT_TIMELINES_MAX: Final = 100  # per room; a longer gap is read from the homeserver again
 
 _log = logs.get("bridge.account")
 
 Attempt = asyncio.Task[list[Event] | Exception]
+Timeline = tuple[TimelineReader, Event]
 
 
 @dataclass
@@ -44,6 +48,8 @@ class Gaps:
     announce: Callable[[int], Awaitable[None]]
     _tasks: set[asyncio.Task[Any]] = field(default_factory=set)
     _filling: set[str] = field(default_factory=set)  # the rooms that have a gap and its task
+    # A room is here only while these timelines are all that its gap holds after its first attempt.
+    _kept: dict[str, deque[Timeline]] = field(default_factory=dict)
     _storing: asyncio.Lock = field(default_factory=asyncio.Lock)
     _is_resumed: bool = False
 
@@ -57,22 +63,28 @@ class Gaps:
                 task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
             self._filling.clear()
+            self._kept.clear()
             self._is_resumed = False
 
     async def admit_rooms(self, response: Event, span: Span, position: str) -> list[Event]:
         """Return the admitted events. All others are in stored gaps, so `position` may move."""
         behind = await self._list_rooms_behind()
         # A restore and a forgotten position concern every gap.
-        gaps = set(behind) if span.is_restored or span.since is None else set()
+        concerns_all = span.is_restored or span.since is None
+        gaps = set(behind) if concerns_all else set()
         events: list[Event] = []
         attempts: dict[str, Attempt] = {}
+        waiting: dict[str, Timeline] = {}
         for section in ("join", "leave"):
             for room_id, room in as_dict(response, "rooms", section).items():
+                reader = TimelineReader(self.account, room_id, span, has_left=section == "leave")
+                timeline = as_dict(room, "timeline")
                 if room_id in behind and section == "join":
                     gaps.add(room_id)
+                    if not concerns_all:
+                        waiting[room_id] = (reader, timeline)
                     continue
-                reader = TimelineReader(self.account, room_id, span, has_left=section == "leave")
-                attempt = self._start(self._try_room(reader, as_dict(room, "timeline")))
+                attempt = self._start(self._try_room(reader, timeline))
                 await asyncio.wait([attempt], timeout=ROOM_WAIT_S)
                 result = attempt.result() if attempt.done() else None
                 if isinstance(result, list):
@@ -86,10 +98,23 @@ class Gaps:
                     SQL["store"], self.account.user_id, list(gaps), span.since, span.until, position
                 )
                 crashpoint(crashpoints.GAP_STORED)
+            for room_id in gaps:
+                if room_id in behind:
+                    self._keep_timeline(room_id, waiting.get(room_id))
+                else:
+                    self._kept[room_id] = deque()
             for room_id in (gaps | behind) - self._filling:
                 self._filling.add(room_id)
                 _ = self._start(self._fill(room_id, attempts.get(room_id), span))
         return events
+
+    def _keep_timeline(self, room_id: str, timeline: Timeline | None) -> None:
+        """Record what has extended a room's gap. Without a timeline, only paging can fill it."""
+        kept = self._kept.get(room_id)
+        if kept is not None and timeline and len(kept) < KEPT_TIMELINES_MAX:
+            kept.append(timeline)
+        else:
+            self._kept.pop(room_id, None)
 
     async def _list_rooms_behind(self) -> set[str]:
         """Return the rooms that have a gap. Only the first call needs the ledger for that."""
@@ -125,10 +150,15 @@ class Gaps:
                         raise result
                     await self._shorten(room_id, span.since, span.until)
                 while row := await self._find_span(room_id):
-                    await self._fill_span(room_id, row)
+                    if kept := self._kept.get(room_id):
+                        await self._admit_kept(kept.popleft(), row["since"])
+                    else:
+                        self._kept.pop(room_id, None)
+                        await self._fill_span(room_id, row)
                 break
             except Exception as error:
                 attempt = None
+                self._kept.pop(room_id, None)
                 code = await self._record_failure(room_id, error, code)
                 await asyncio.sleep(max(read_delay_s(error), backoff.next_s()))
         if code:
@@ -140,7 +170,14 @@ class Gaps:
             row = await self.ledger.fetchrow(SQL["next_span"], self.account.user_id, room_id)
             if row is None:
                 self._filling.discard(room_id)
+                self._kept.pop(room_id, None)
             return row
+
+    async def _admit_kept(self, kept: Timeline, since: str | None) -> None:
+        """The room had no event between `since`, where its gap starts, and the timeline's span."""
+        reader, timeline = kept
+        await self.admit(await reader.read_events(timeline), reader.span)
+        await self._shorten(reader.room_id, since, reader.span.until)
 
     async def _fill_span(self, room_id: str, row: Any) -> None:
         span = Span.of(row, row["since"], row["until"])

@@ -1,9 +1,14 @@
-"""Read all events that a sync response stands for, including those that it leaves out."""
+"""Read all events that a sync response stands for, including those that it leaves out.
+
+A sync position is not always a place between two events. On tuwunel and continuwuity it may be an
+event's own number, which `/messages` omits on both sides, and `to` has no effect unless it is one.
+So no walk starts at a position, and a walk ends at the events that precede one.
+"""
 
 import json
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import quote
@@ -20,7 +25,9 @@ PAGE_EVENTS: Final = 100
 SYNC_EVENTS: Final = 20  # per room; more could make the response too large to read
 OVERLAP_S: Final = 600.0  # read again if the homeserver has forgotten the position
 IDLE_PAGES_MAX: Final = 1_000  # without a new event; a homeserver may invent tokens for ever
-_NOTHING: Final = {"not_types": ["*"]}
+BOUNDARY_EVENTS: Final = 10
+_NEWEST: Final = ""  # in place of a token: start at the room's newest event
+_NOTHING: Final = {"types": [], "not_types": ["*"]}  # tuwunel has no wildcards
 _RECORD: Final = {"types": [RECORD_TYPE]}
 _MEMBER: Final = ("join", "invite")
 
@@ -78,30 +85,44 @@ class TimelineReader:
     has_left: bool = False
 
     async def read_gap(self) -> list[Event]:
-        """Read the span without a sync response."""
-        timeline = {"limited": True}
+        """Read the span without a sync response: all that follows its start, but not its end."""
         try:
-            return await self.read_events(timeline)
+            events = await self._add_earlier([], _NEWEST, is_limited=True)
         except HomeserverError as error:
             if error.http_status != 400 or self.span.since is None:
                 raise
-        forgotten = replace(self.span, since=None)
-        return await replace(self, span=forgotten).read_events(timeline)
+            return await replace(self, span=replace(self.span, since=None)).read_gap()
+        # This is read second, so it also has whatever arrived during the first walk.
+        later = await self._read_back([], _NEWEST, self.span.until, lambda _: False)
+        later_ids = {event["event_id"] for event in later}
+        return self._select([event for event in events if event["event_id"] not in later_ids])
 
     async def read_events(self, timeline: Mapping[str, Any]) -> list[Event]:
         """Return the events of a sync's timeline, and those that a `limited` one leaves out."""
-        since = self.span.since
         latest = _list_events(timeline.get("events"))
-        start = as_text(timeline.get("prev_batch"))
-        if timeline.get("limited") and not start:
-            start = self.span.until
+        start = as_text(timeline.get("prev_batch")) or None
+        is_limited = bool(timeline.get("limited"))
+        if is_limited and start is None:
+            start = self.span.until  # if that omits an event, the timeline has it
+            if not latest:
+                return await self.read_gap()
+        return self._select(await self._add_earlier(latest, start, is_limited=is_limited))
+
+    async def _add_earlier(
+        self, latest: list[Event], start: str | None, *, is_limited: bool
+    ) -> list[Event]:
+        """Return `latest` behind the span's events before `start`."""
+        since = self.span.since
         events = latest
-        if timeline.get("limited") and since is not None:
+        if is_limited and since is not None:
             events = await self._read_back(latest, start, since, self._is_entry)
         is_new = since is None or any(self._is_join(event) for event in events)
         if is_new and not any(self._ends_history(event) for event in events):
             # What was written between the invitation and the join may lie before `since`.
             events = await self._read_back(latest, start, None, self._ends_history)
+        return events
+
+    def _select(self, events: list[Event]) -> list[Event]:
         return [event | {"room_id": self.room_id} for event in self._drop_history(events)]
 
     def _drop_history(self, events: list[Event]) -> list[Event]:
@@ -124,31 +145,55 @@ class TimelineReader:
         end: str | None,
         is_enough: Callable[[Event], bool],
     ) -> list[Event]:
-        """Return `latest` behind the events from `end` to `start`."""
+        """Return `latest` behind the events from the sync position `end` to `start`."""
         pages = [latest]
-        tokens: set[str] = set()
-        event_ids: set[str] = set()
-        # An empty page is not the end: hidden events count towards the limit.
-        while start and start != end and not any(is_enough(event) for event in pages[-1]):
-            if start in tokens or len(tokens) > len(event_ids) + IDLE_PAGES_MAX:
-                raise BadResponseError("the pages do not end")
-            tokens.add(start)
+        if start is not None and start != end and not any(map(is_enough, latest)):
             try:
-                page, start = await self._fetch_page(start, end)
+                async for page in self._walk(start, end, is_enough):
+                    pages.append(page)  # noqa: PERF401  the pages before a failure are kept
             except REQUEST_ERRORS:
-                if self.has_left:  # the account may not be allowed to read the room any more
-                    break
-                raise
-            pages.append(page)
-            event_ids.update(event["event_id"] for event in page)
+                if not self.has_left:  # else the account may not be allowed to read the room
+                    raise
         by_id: dict[str, Event] = {}  # pages may overlap
         for events in reversed(pages):
             by_id.update((event["event_id"], event) for event in events)
         return list(by_id.values())
 
-    async def _fetch_page(self, start: str, end: str | None) -> tuple[list[Event], str | None]:
+    async def _walk(
+        self, start: str, end: str | None, is_enough: Callable[[Event], bool]
+    ) -> AsyncIterator[list[Event]]:
+        """Yield the pages before `start`, newest first, with only the events that follow `end`."""
+        boundary = await self._fetch_boundary(end) if end else set()
+        tokens: set[str] = set()
+        event_ids: set[str] = set()
+        token: str | None = start
+        # An empty page is not the end: hidden events count towards the limit.
+        while token is not None and token != end:
+            if token in tokens or len(tokens) > len(event_ids) + IDLE_PAGES_MAX:
+                raise BadResponseError("the pages do not end")
+            tokens.add(token)
+            page, token = await self._fetch_page(token, end, PAGE_EVENTS)
+            passed = [index for index, event in enumerate(page) if event["event_id"] in boundary]
+            if passed:
+                yield page[passed[-1] + 1 :]
+                return
+            yield page
+            if any(map(is_enough, page)):
+                return
+            event_ids.update(event["event_id"] for event in page)
+
+    async def _fetch_boundary(self, position: str) -> set[str]:
+        """Return the ids of the room's last events before a sync position."""
+        events, _ = await self._fetch_page(position, None, BOUNDARY_EVENTS)
+        return {event["event_id"] for event in events}
+
+    async def _fetch_page(
+        self, start: str, end: str | None, limit: int
+    ) -> tuple[list[Event], str | None]:
         """Return the events before `start`, oldest first, and where the next page starts."""
-        query = {"dir": "b", "limit": str(PAGE_EVENTS), "from": start}
+        query = {"dir": "b", "limit": str(limit)}
+        if start != _NEWEST:
+            query["from"] = start
         if end:
             query["to"] = end
         path = f"rooms/{quote(self.room_id, safe='')}/messages"
@@ -160,7 +205,7 @@ class TimelineReader:
             raise BadResponseError("not a page of events")
         if following == start and not events:  # how older homeservers mark the end
             following = None
-        return events[::-1], following
+        return events[::-1], following or None
 
     def _ends_history(self, event: Event) -> bool:
         return self._is_entry(event) or self._is_old(event)

@@ -35,6 +35,7 @@ class StubHomeserver:
         self.tokens, self.expired_tokens = [], set()  # `tokens` has each request's access token
         self.account = "@scout:example.org"  # whom a password or an access token belongs to
         self.event_of_transaction = None  # a dict makes it remember transaction ids
+        self.has_counter_paging = False  # as `tests.harness.bridge.counter_paging` describes
         self._changed, self._now_ms = asyncio.Event(), 0
 
     def add(self, room_id, sender, kind, content, **fields):
@@ -129,12 +130,25 @@ class StubHomeserver:
             case ["relations", *_]:
                 found = {"chunk": self.timeline(room_id)[::-1]}
             case ["messages"]:
-                span = int(query.get("to", 0)), int(query.get("from", len(self.events)))
+                span = self._read_span(room_id, query)
                 found = {"chunk": self.timeline(room_id, *span)[::-1]}
                 if "from" in query and len(found["chunk"]) > PAGE_EVENTS:
                     del found["chunk"][PAGE_EVENTS:]
-                    found["end"] = found["chunk"][-1]["event_id"][2:]
+                    found["end"] = self._token_before(found["chunk"][-1])
         return found
+
+    def _read_span(self, room_id, query):
+        start, end = int(query.get("to", 0)), int(query.get("from", len(self.events)))
+        if self.has_counter_paging:  # an event's number is the position after it
+            if start and self.events[start - 1]["room_id"] != room_id:
+                start = 0
+            if "from" in query:
+                end -= 1
+        return start, end
+
+    def _token_before(self, event):
+        index = int(event["event_id"][2:])
+        return str(index + 1 if self.has_counter_paging else index)
 
     def _serve_user(self, user, path, body, query):
         match path:
@@ -178,7 +192,7 @@ class StubHomeserver:
         for room_id in self._list_rooms(user):
             if events := self.timeline(room_id, since):
                 latest = events[-SYNC_EVENTS:]
-                gap = {"limited": latest != events, "prev_batch": latest[0]["event_id"][2:]}
+                gap = {"limited": latest != events, "prev_batch": self._token_before(latest[0])}
                 rooms[room_id] = {"timeline": {"events": latest, **gap}}
         return {
             "next_batch": str(len(self.events)),

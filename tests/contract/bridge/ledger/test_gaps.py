@@ -1,6 +1,7 @@
 """A room that an account cannot read holds up no other, keeps its order, and is reported."""
 
 import asyncio
+from functools import partial
 from itertools import count
 
 import pytest
@@ -8,8 +9,9 @@ from aiohttp import web
 
 from corral.bridge.account import doctor, gaps, timeline
 from corral.bridge.intake import room_notices
+from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger import test_accounts
-from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
+from tests.contract.bridge.ledger.chat import DIRECT, PATIENCE_S, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, ROOM
 from tests.contract.bridge.ledger.stub_homeserver import SYNC_EVENTS, refuse
 
@@ -17,6 +19,7 @@ secret, start, ask = test_accounts.secret, test_accounts.start, test_accounts.as
 
 MESSAGES = f"{ROOM}/messages"
 NO_GAP = "SELECT count(*) = 0 FROM bridge_sync_gaps"
+GAP_ENDS_AT = "SELECT until::int >= $1 FROM bridge_sync_gaps"
 TOKENS = map(str, count(1000))
 FAILURES = {
     "500": lambda: refuse(500, "M_UNKNOWN"),
@@ -27,7 +30,7 @@ FAILURES = {
     "no chunk": lambda: web.json_response({}),
     "no events": lambda: web.json_response({"chunk": [None, 7]}),
     "bad token": lambda: web.json_response({"chunk": [], "end": 7}),
-    "circle": lambda: web.json_response({"chunk": [{"event_id": "$x"}], "end": "999"}),
+    "circle": lambda: web.json_response({"chunk": [{"event_id": next(TOKENS)}], "end": "999"}),
     "endless": lambda: web.json_response({"chunk": [], "end": next(TOKENS)}),
 }
 QUICK = pytest.mark.suite("quick")
@@ -116,6 +119,58 @@ async def test_a_broken_room_does_not_hide_the_operators_chat(chat, start):
     await start(operator=ALICE)
     await open_gap(chat)
     assert await chat.wait_for_post("cannot catch up", DIRECT)
+
+
+@QUICK
+async def test_counter_paging_runs_no_history_and_skips_no_event_of_a_stored_gap(chat, start):
+    chat.server.has_counter_paging = True
+    chat.add_message("@scout reply old")
+    chat.add_message("elsewhere", room=DIRECT)
+    await start()
+    await open_gap(chat)
+    chat.add_message("@scout reply last")
+    await chat.wait_for_row(GAP_ENDS_AT, len(chat.server.events))
+    await chat.stop()
+    chat.server.responses.clear()
+    await start()
+    await ask(chat, "newest")
+    assert chat.prompts == ["reply first", "reply last", "reply newest"]
+
+
+@QUICK
+async def test_what_is_synced_during_a_slow_admission_needs_no_paging(chat, start, monkeypatch):
+    monkeypatch.setattr(gaps, "ROOM_WAIT_S", 0.0)
+    await start()
+    chat.server.responses[MESSAGES] = FAILURES["500"]
+    async with chat.ledger.connection() as database, database.transaction():
+        await database.execute("LOCK bridge_appservice_transactions IN EXCLUSIVE MODE")
+        for word in "abc":
+            chat.add_message(f"@scout reply {word}")
+            ends = partial(database.fetchval, GAP_ENDS_AT, len(chat.server.events))
+            await until_async(ends, PATIENCE_S, "the gap's end")
+    await chat.wait_for(lambda: chat.prompts[2:], "three requests")
+    assert chat.prompts == ["reply a", "reply b", "reply c"]
+
+
+@pytest.mark.parametrize("has_counter_paging", [False, True])
+async def test_a_restore_concerns_exactly_the_messages_before_it(chat, start, has_counter_paging):
+    chat.server.has_counter_paging = has_counter_paging
+    await start()
+    await open_gap(chat)
+    await chat.stop()
+    chat.add_message("@scout reply before")
+    chat.server.account_data[SCOUT, "corral.sync.batches"] = {"batches": 99}
+    await start()
+    chat.add_message("@scout reply after")
+    await chat.wait_for_row(GAP_ENDS_AT, len(chat.server.events))
+    chat.server.responses.clear()
+    await chat.wait_for_post("may have run")
+    await ask(chat, "newest")
+    assert chat.prompts == ["reply after", "reply newest"]
+    reasons = await chat.ledger.fetchval(
+        "SELECT array_agg(reason ORDER BY seq) FROM bridge_delegations"
+    )
+    assert reasons == ["may_have_run"] * 2 + ["answered"] * 2
 
 
 async def test_removing_the_agent_gives_up_the_gap(chat, start):
