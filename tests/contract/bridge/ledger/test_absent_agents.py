@@ -187,6 +187,27 @@ async def test_a_task_that_waits_at_its_agent_keeps_its_slot(chat, wait, others_
         assert await chat.outcome(asked) == "answered"
 
 
+@quick
+async def test_a_send_of_unknown_outcome_keeps_its_slot(chat, link):
+    await chat.start(**FAST | {"retry_max_s": 600}, concurrency=1, scout={"idempotent": True})
+    link.swallows.add("send")
+    first = await chat.write("@scout reply first")
+    await chat.wait_for_post("may still be running there")
+
+    # The agent returns before the message is due to be sent again.
+    postpone = "UPDATE bridge_delegations SET due_at = now() + $1::text::interval"
+    await chat.wait_for_row(f"{postpone} WHERE lease_owner IS NULL RETURNING 1", "5 minutes")
+    link.is_cut = False
+    later = await chat.write("reply later", room=DIRECT)
+    await chat.wait_for_row(
+        "SELECT 1 FROM bridge_delegations WHERE wait_cause = 'workers' OR terminal_at IS NOT NULL"
+    )
+    assert chat.prompts == []
+    await chat.ledger.execute(f"{postpone} WHERE terminal_at IS NULL", "0")
+    assert [await chat.outcome(asked) for asked in (first, later)] == ["answered"] * 2
+    assert chat.prompts == ["reply first", "reply later"]
+
+
 async def test_a_task_in_a_short_restart_keeps_its_slot_from_other_agents(chat):
     rooms = await start_two_agents(chat)
     await queue_task(chat, rooms[0], Wait.RESTART)

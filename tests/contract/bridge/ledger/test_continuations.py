@@ -86,6 +86,19 @@ async def test_a_request_continues_twice_even_across_restarts(chat):
 
 
 @pytest.mark.suite("quick")
+async def test_a_due_continuation_does_not_run_after_a_restore(chat):
+    await chat.start()
+    await fail(chat, "fail kill x")
+    await chat.stop()
+    await chat.ledger.execute(DUE)
+    await chat.ledger.execute("UPDATE bridge_storage SET storage_id = 'the original'")
+    await chat.start()
+    await make_due(chat)
+    assert chat.prompts == ["fail kill x"]
+    await chat.wait_for_post("because I was restored from a backup", DIRECT)
+
+
+@pytest.mark.suite("quick")
 async def test_no_other_failure_continues(chat):
     await chat.start()
     for name in ("inside", "old", "weekly", "unset", "error", "timeout"):
