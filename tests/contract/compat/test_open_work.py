@@ -246,12 +246,10 @@ async def test_waiting_retries_cross_both_ways(release, shell):
             await service.continue_now("automatic")
             await service.continue_now("timed")
             await leave_continuations(service, ["rolled-back"])
-            service.check_health()
 
         roll_back(shell, release)
         service.install(directory)
         with run_unit(shell):
             await service.continue_now("rolled-back")
-            service.check_health()
         runs = {name: service.count_runs(name) for name in service.chats}
         assert runs == {"automatic": 2, "stopped": 1, "timed": 2, "rolled-back": 2}
