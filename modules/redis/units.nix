@@ -38,8 +38,10 @@ in
       {
         startLimitIntervalSec = 0;
         serviceConfig = {
-          # A power cut can leave zero bytes at the end of the append-only file.
           ExecStartPre = [
+            # Without its manifest, Redis would start empty and overwrite its data.
+            "${lib.getExe' cfg.package "cowboy"} check-aof ${data}/appendonlydir"
+            # A power cut can leave zero bytes at the end of the append-only file.
             "-${lib.getExe' cfg.package "cowboy"} strip-aof-zeros ${data}/appendonlydir"
           ];
           Restart = "always";

@@ -144,6 +144,20 @@ def _parse_object(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
     raise FileError(path, problem, syntax_hint(text, toml=toml))
 
 
+def describe_loss(path: Path) -> str:
+    """Return "is missing" or "is empty" for a file or folder, and otherwise "".
+
+    A path that cannot be read is left to its reader, whose error names the cause.
+    """
+    try:
+        is_empty = not any(path.iterdir()) if path.is_dir() else not path.stat().st_size
+    except FileNotFoundError:
+        return "is missing"
+    except OSError:
+        return ""
+    return "is empty" if is_empty else ""
+
+
 def sync_folder(folder: Path) -> None:
     """Make the names in a folder durable."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)

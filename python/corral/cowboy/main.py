@@ -83,6 +83,15 @@ def run(agent: str, log_level: str) -> None:
     asyncio.run(run_daemon(settings_of_host(), agent))
 
 
+@cli.command("check-aof", hidden=True)
+@click.argument("folder", type=click.Path(path_type=Path))
+def check_aof(folder: Path) -> None:
+    """Fail if the `appendonlydir` of a stopped Redis has lost a file. Its unit runs this."""
+    from corral.core.redis.append_only import check_files
+
+    check_files(folder)
+
+
 @cli.command("strip-aof-zeros", hidden=True)
 @click.argument("folder", type=click.Path(path_type=Path))
 def strip_aof_zeros(folder: Path) -> None:

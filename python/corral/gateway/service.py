@@ -16,7 +16,7 @@ from corral.core import logs
 from corral.core.clock import Clock, SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
-from corral.core.sqlite import SqliteReader
+from corral.core.sqlite import SqliteReader, loss
 from corral.core.system.suspend import SleepLog
 from corral.gateway import crashpoints, domain, expiry, late, store
 from corral.gateway.domain import Answer, Delivery, Limits, Send, State, Task
@@ -56,7 +56,9 @@ class Gateway:
         self._handoffs: dict[str, list[Delivery]] = {}  # by agent, while its publisher waits
 
     async def __aenter__(self) -> Self:
+        await asyncio.to_thread(loss.check_not_lost, self._writer.path)
         await self._writer.open()
+        await asyncio.to_thread(loss.mark_created, self._writer.path)
         await self._reader.__aenter__()
         return self
 

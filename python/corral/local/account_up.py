@@ -270,7 +270,9 @@ def explain_usage(settings: BridgeSettings) -> list[str]:
 def _read_record(directory: Path) -> list[str]:
     """Return the accounts with which the deployment has been ready."""
     path = directory / RECORD_FILE
-    return list(files.read_config(path).get("ready", ())) if os.access(path, os.F_OK) else []
+    if not os.access(path, os.F_OK) or files.describe_loss(path):
+        return []
+    return list(files.read_config(path).get("ready", ()))
 
 
 def _locate_ledger(stack: BridgeStack) -> Target:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 NIX_INSTALL = "nix profile install .#with-servers, in a clone of Corral"
 STORE_RUNBOOK = "docs/runbooks/storage.md#a-store-does-not-open"
+LEDGER_RUNBOOK = "docs/runbooks/storage.md#a-ledger-was-lost"
 
 
 def program(name: str = "corral") -> str:
@@ -29,3 +30,9 @@ def install(package: str) -> str:
     if importlib.util.find_spec("pip") is None:
         return f"uv pip install --python {python} {package}"
     return f"{python} -m pip install {package}"
+
+
+def explain_restore(directory: Path, runbook: str = STORE_RUNBOOK) -> str:
+    """Return the next step for a deployment that has lost a file."""
+    command = f"{program()} restore --dir {shlex.quote(str(directory))} --replace BACKUP"
+    return f"put the file back, or run `{command}`; without a backup, see {runbook}"

@@ -30,7 +30,7 @@ from corral.local.config.file import Configuration
 from corral.local.lookup import Purpose, find_deployment
 from corral.local.servers.redis import write_private
 from corral.local.servers.synapse import PYTHON_VARIABLE
-from corral.local.stack import lifecycle, own_agent
+from corral.local.stack import daemon_faults, lifecycle, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
 from corral.local.unit_file import UNIT, VARIABLES_FILE
@@ -280,10 +280,18 @@ def show_status() -> int:
         print("It is running, but an account cannot receive messages.")
     for finding in problems:
         print(f"Warning: {finding.text}\n  Next step: {finding.hint}")
-    for line in asyncio.run(cross_signing.list_next_steps(directory)):
+    damage = _list_damaged_agents(directory)
+    for line in (*damage, *asyncio.run(cross_signing.list_next_steps(directory))):
         print(line)
     print((directory / USAGE_FILE).read_text(encoding="utf-8"), end="")
-    return 0 if is_receiving else 1
+    return 0 if is_receiving and not damage else 1
+
+
+def _list_damaged_agents(directory: Path) -> list[str]:
+    problems = [_read_failure(directory)]
+    for agent, socket in _find_control_sockets(directory).items():
+        problems.append(asyncio.run(daemon_faults.explain_blocked(agent, socket, directory)))
+    return [problem for problem in problems if problem]
 
 
 def uninstall() -> int:

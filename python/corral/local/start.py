@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from corral.local import account_up, cross_signing, hints, reachability, take_over
+from corral.local import account_up, cross_signing, hints, reachability, stores, take_over
 from corral.local.servers import wait
 from corral.local.servers.preloading import hold_program
 from corral.local.servers.supervisor import Supervisor
-from corral.local.stack import agent_host, invitations
+from corral.local.stack import agent_host, daemon_faults, invitations
 from corral.local.stack.bridge import (
     AGENT,
     BRIDGE,
@@ -63,6 +63,7 @@ def run_locked(directory: Path, prepare: Callable[[], Parts], mode: Mode) -> int
 
     async def work() -> None:
         with mode.record_failure(directory):
+            stores.check_stores(directory)
             parts = prepare()
             if parts.bridge:
                 directory.chmod(0o711)  # PostgreSQL may run as another user
@@ -91,6 +92,9 @@ async def _serve(parts: Parts, mode: Mode) -> None:
     is_plain = not (bridge or parts.remote)
     is_receiving = True
     is_new = False
+    if agents:
+        has_others = bridge is not None and len(bridge.settings.agents) > len(agents.agents)
+        daemon_faults.stop_refusing_daemons(agents, has_other_agents=has_others)
     if bridge:
         await _prepare_bridge(bridge, mode)
         is_receiving = await _start_bridge(bridge, parts, mode)
@@ -100,6 +104,8 @@ async def _serve(parts: Parts, mode: Mode) -> None:
             is_new = await trial_room.set_up(bridge)
     elif agents:
         await _start_agents(agents, parts.processes, is_plain=is_plain)
+    stores.record_stores(parts.directory)
+    damage = await _find_damaged_agents(parts, mode)
     await reachability.warn_of_unreachable(
         agents.own_agents if agents else {},
         bridge.settings if bridge else None,
@@ -109,6 +115,9 @@ async def _serve(parts: Parts, mode: Mode) -> None:
     console = ConsoleSocket.open(parts.directory)
     steps = await cross_signing.list_next_steps(parts.directory) if bridge else []
     state = "running, with a step left" if steps else "ready"
+    if damage:
+        state = f"running, but {' and '.join(damage)} cannot work"
+        steps = [*damage.values(), *steps]
     if not is_receiving:
         state = "running, but an account cannot receive messages"
     summary = f"up: {state}; logs in {parts.supervisors[0].logs}"
@@ -129,6 +138,15 @@ async def _serve(parts: Parts, mode: Mode) -> None:
         await mode.stay(resident)
 
 
+async def _find_damaged_agents(parts: Parts, mode: Mode) -> dict[str, str]:
+    if parts.agents is None:
+        return {}
+    stopped = daemon_faults.explain_stopped(parts.agents, parts.directory)
+    if stopped:
+        mode.store_failure(parts.directory, "\n".join(stopped.values()))
+    return stopped | await daemon_faults.check_running(parts.agents, parts.directory)
+
+
 async def _start_agents(agents: AgentStack, processes: Sequence[str], *, is_plain: bool) -> None:
     """`is_plain` means that neither a bridge nor a gateway runs."""
     if not is_plain:
@@ -145,6 +163,8 @@ async def _prepare_bridge(stack: BridgeStack, mode: Mode) -> None:
     if not stack.options.has_synapse:
         await account_up.check_first_start(stack, is_service=mode.is_service)
     await PortWatch.from_stack(stack).wait_until_free()
+    stack.known_databases = stores.list_databases(stack.base)
+    invitations.reset_if_new(stack)
     await asyncio.to_thread(stack.postgres.prepare, durable=True)
 
 

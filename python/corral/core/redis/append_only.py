@@ -1,4 +1,4 @@
-"""Redis' append-only files: read their manifest, and remove the zeros that a power cut leaves.
+"""Redis' append-only files: read their manifest, check them, and remove a power cut's zeros.
 
 A file system may record a file's new size before its content, so the file ends in zero bytes that
 were never acknowledged. Redis refuses such a file, although it accepts one that ends too early.
@@ -8,6 +8,9 @@ import os
 import shutil
 from pathlib import Path
 from typing import BinaryIO, Final
+
+from corral.core.errors import StorageError
+from corral.core.files import describe_loss
 
 BASE: Final = "b"
 INCREMENTAL: Final = "i"
@@ -22,13 +25,43 @@ def parse_row(line: str) -> dict[str, str]:
 
 def list_files(folder: Path, kind: str) -> list[Path]:
     """Return the existing files of one type, in the manifest's order."""
+    return [path for path in _list_named(folder, kind) if path.is_file()]
+
+
+def check_files(folder: Path) -> None:
+    """Raise `StorageError` if a stopped Redis has lost a file.
+
+    Without a manifest, Redis would start empty and overwrite the others.
+    """
+    manifests = _list_manifests(folder)
+    snapshots = [path for path in _list_named(folder, BASE) if path.suffix == ".rdb"]
+    named = _list_named(folder, BASE) + _list_named(folder, INCREMENTAL)
+    gone = [path for path in named if not path.exists()]  # these may be empty
+    if not manifests and any(map(_has_data, folder.glob("*.aof.*"))):
+        gone.append(folder / "appendonly.aof.manifest")
+    for path in (*manifests, *snapshots, *gone):
+        if loss := describe_loss(path):
+            raise StorageError(
+                f"{path} {loss}, but Redis has data there", hint="put it back, or restore a backup"
+            )
+
+
+def _has_data(path: Path) -> bool:
+    """A first start writes a snapshot of nothing and an empty log, and then the manifest."""
+    is_first = path.name.startswith("temp") or ".1.base." in path.name
+    return not is_first and not describe_loss(path)
+
+
+def _list_manifests(folder: Path) -> list[Path]:
+    return [path for path in folder.glob("*.manifest") if not path.name.startswith("temp")]
+
+
+def _list_named(folder: Path, kind: str) -> list[Path]:
     paths = []
-    for manifest in folder.glob("*.manifest"):
-        if manifest.name.startswith("temp"):
-            continue
+    for manifest in _list_manifests(folder):
         rows = map(parse_row, manifest.read_text("utf-8", "replace").splitlines())
         paths += [folder / row.get("file", "") for row in rows if row.get("type") == kind]
-    return [path for path in paths if path.parent == folder and path.is_file()]
+    return [path for path in paths if path.parent == folder]
 
 
 def strip_trailing_zeros(folder: Path) -> str:

@@ -12,7 +12,7 @@ from corral.core.clock import SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError
 from corral.core.notify import Notifier
-from corral.core.sqlite import SqliteWriter, migrations
+from corral.core.sqlite import SqliteWriter, loss, migrations
 from corral.core.system import sockets
 from corral.core.system.allocator import release_large_blocks
 from corral.core.system.garbage import limit_collections
@@ -85,6 +85,8 @@ class Daemon:
         """Serve until SIGTERM or SIGINT. Stopping is always safe: open turns resume at startup."""
         lock = await asyncio.to_thread(lock_agent, self.settings.lock_path(self.agent))
         try:
+            # It leaves no mark: Redis blocks a new ledger until the operator adopts it.
+            await asyncio.to_thread(loss.check_not_lost, self.writer.path)
             async with self.writer:
                 await self._serve()
         finally:

@@ -8,7 +8,7 @@ from typing import BinaryIO, Final
 from corral.backup import archive, create
 from corral.backup.manifest import Manifest, Missing
 from corral.core.errors import StorageError, UnavailableError, UsageError
-from corral.local import lookup
+from corral.local import lookup, stores
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.config import agents, description, file, last_start, toml_text
 from corral.local.config.paths import list_paths, locate_files
@@ -24,6 +24,7 @@ TRANSIENT: Final = (
     "env",
     "database",
     USAGE_FILE,
+    stores.RECORD_FILE,
     file.LINK_NAME,
     file.COPY_NAME,
     f"{REPLACED}*",

@@ -19,6 +19,7 @@ from corral.backup.restore import RestoreRun, verify_backup
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
 from corral.cowboy.vendors.claude import LOCAL_RULES
+from corral.local import stores
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.backups.outside import list_unusable
 from corral.local.config.edited import list_edited
@@ -55,6 +56,7 @@ def restore(directory: Path, source: Path, tell: Tell, *, replace: bool) -> None
             host, source, tell, _adopt(manifest, host), replace=False, server=host.synapse
         )
         _restore_stores(host, run)
+        stores.record_stores(directory)
         os.sync()
         (directory / location.RESTORING).unlink()
         files.sync_folder(directory)

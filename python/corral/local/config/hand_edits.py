@@ -25,7 +25,9 @@ FlagLists = dict[str, list[str]]  # the values of repeatable flags, by their set
 def read_flag_lists(directory: Path) -> FlagLists:
     """Return the entries that flags have saved, and those of unknown origin."""
     path = directory / RECORD_NAME
-    return files.read_config(path) if os.access(path, os.F_OK) else {}
+    if not os.access(path, os.F_OK) or files.describe_loss(path):
+        return {}
+    return files.read_config(path)
 
 
 def record_flag_lists(directory: Path, lists: FlagLists) -> None:

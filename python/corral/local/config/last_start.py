@@ -7,7 +7,7 @@ import os
 import sys
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from corral.core import files
 from corral.core.errors import ConfigError
@@ -34,7 +34,9 @@ def import_agent(directory: Path) -> OwnAgent | None:
     try:
         agent = OwnAgent(**files.read_config(path), chat=None)
         program = agent.runner["command"][0]
-    except (TypeError, LookupError):
+    except (TypeError, LookupError, files.FileError) as error:
+        if isinstance(error, files.FileError) and not files.describe_loss(path):
+            raise  # it names the mistake
         raise ConfigError(f"{path} is damaged", hint="delete it, or name an agent") from None
     if agent.runner.get("linked_files") == "offer":  # a preset, perhaps from before these settings
         preset = read_preset("claude")  # all presets agree on them
@@ -70,7 +72,7 @@ def import_agent_table(directory: Path, generated: Tables) -> Tables:
 def import_tables(directory: Path) -> Tables:
     """A deployment keeps its demo agent, and Synapse its database."""
     tables: Tables = {}
-    if ECHO in _read(directory / BRIDGE_FILE).get("agents", ()):
+    if ECHO in config_files.read_last(directory / BRIDGE_FILE).get("agents", ()):
         tables["demo"] = True
     if find_synapse_database(directory) == "postgres":
         tables["synapse_database"] = "postgres"
@@ -79,7 +81,7 @@ def import_tables(directory: Path) -> Tables:
 
 def import_defaults(described: Description, directory: Path) -> Description:
     """Fill in what the tables leave open. Only a new deployment starts to merge messages."""
-    bridge = _read(directory / BRIDGE_FILE)
+    bridge = config_files.read_last(directory / BRIDGE_FILE)
     merges = not bridge or bool(bridge.get("merge_messages"))
     is_closed = os.access(directory / REGISTRATION_CLOSED, os.F_OK)
     synapse_defaults = {"enable_registration": False} if is_closed else {}
@@ -92,7 +94,7 @@ def import_defaults(described: Description, directory: Path) -> Description:
 
 
 def list_last_accounts(directory: Path) -> dict[str, str]:
-    return list_accounts(_read(directory / BRIDGE_FILE))
+    return list_accounts(config_files.read_last(directory / BRIDGE_FILE))
 
 
 def check_folder(directory: Path, tables: Tables) -> None:
@@ -116,9 +118,5 @@ def check_folder(directory: Path, tables: Tables) -> None:
 
 
 def find_synapse_database(directory: Path) -> str:
-    database = _read(directory / SYNAPSE_FILE).get("database", {})
+    database = config_files.read_last(directory / SYNAPSE_FILE).get("database", {})
     return "postgres" if database.get("name") == "psycopg2" else "sqlite"
-
-
-def _read(path: Path) -> dict[str, Any]:
-    return files.read_config(path) if os.access(path, os.F_OK) else {}

@@ -5,6 +5,7 @@ copy has been edited.
 """
 
 import json
+import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -16,7 +17,17 @@ from corral.local.servers.redis import write_private
 
 def edited(path: Path) -> bool:
     copy = locate_copy(path)
+    if path.suffix == ".json" and files.describe_loss(path):  # an empty file is not JSON
+        return False
     return path.exists() and copy.exists() and path.read_bytes() != copy.read_bytes()
+
+
+def read_last(path: Path) -> dict[str, Any]:
+    """Return the configuration of the last start: the file, or its copy if the file is lost."""
+    for version in (path, locate_copy(path)):
+        if os.access(version, os.F_OK) and not files.describe_loss(version):
+            return files.read_config(version)
+    return {}
 
 
 def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
@@ -31,7 +42,9 @@ def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
                 write_private(Path(f"{path}.proposed"), text)
                 _note(f"warning: the new options are NOT applied; merge them from {path}.proposed")
             return files.read_config(path)
-        if not copy.exists():  # from an older release: it may name programs that moved
+        if not current:
+            _note(f"warning: {path} is empty, and is generated again, without any edits")
+        elif not copy.exists():  # from an older release: it may name programs that moved
             path.replace(f"{path}.old")
             _note(f"regenerating {path}; the previous file is kept as {path.name}.old")
     write_generated(path, text)

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import UnavailableError
+from corral.core.files import describe_loss
 from corral.local import hints
 from corral.local.servers import config_files, folder_names, wait
 from corral.local.servers.ports import LOOPBACK, free_port
@@ -99,7 +100,7 @@ class Synapse(ServerProcess):
         """Write the server's files. The key is generated only once, to keep its identity."""
         self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         key = self.directory / "signing.key"
-        if not key.exists():
+        if describe_loss(key):
             seed = base64.b64encode(secrets.token_bytes(32)).decode().rstrip("=")
             write_private(key, f"ed25519 a_corral {seed}\n")
         files = []
@@ -154,7 +155,7 @@ class Synapse(ServerProcess):
 
     def _secret(self, name: str) -> str:
         path = self.directory / f"{name}.secret"
-        if not path.exists():
+        if describe_loss(path):
             write_private(path, secrets.token_hex(16))
         return path.read_text(encoding="ascii")
 

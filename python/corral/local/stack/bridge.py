@@ -22,9 +22,10 @@ import asyncpg
 from corral.bridge.appservice import registration
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
-from corral.core.errors import ConfigError
+from corral.core.errors import ConfigError, StorageError
 from corral.core.http import proxies
 from corral.core.settings import load
+from corral.local import hints
 from corral.local.servers import config_files, synapse, wait
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.postgres import PostgresServer, choose_postgres
@@ -70,6 +71,16 @@ POSTGRES_SETTINGS: Final = {
     "wal_level": "minimal",
     "max_wal_senders": "0",
 }
+FACTS_FILE: Final = "facts.json"
+_SECRET_FACTS: Final = ("as_token", "hs_token", "password")
+_PORT_FACTS: Final = ("synapse_port", "agent_port", "bridge_port")
+# What PostgreSQL answers to a connection if a database has lost its files.
+_DAMAGED: Final = (
+    asyncpg.InvalidCatalogNameError,
+    asyncpg.InternalServerError,
+    asyncpg.ObjectNotInPrerequisiteStateError,
+    asyncpg.UndefinedFileError,
+)
 KEPT: Final = ("PATH", "HOME", "TMPDIR", "LANG", "LC_ALL")
 
 
@@ -119,6 +130,7 @@ class BridgeStack:
         self.postgres = PostgresServer(
             self.base / "pg", choose_postgres(self.base / "pg"), settings=POSTGRES_SETTINGS
         )
+        self.known_databases: Sequence[str] = ()  # a start must not create these again
         self.config_file = self.base / "bridge.json"
         self.key_file = self.base / "encryption_key"
         self.effects = self.base / "agent-starts.log"
@@ -140,23 +152,20 @@ class BridgeStack:
 
     def _load_facts(self) -> dict[str, Any]:
         """Return the ports, tokens and the password of `you`, generated once per directory."""
-        path = self.base / "facts.json"
+        path = self.base / FACTS_FILE
         if path.exists():
-            facts: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
-            return facts
-        names = ("as_token", "hs_token", "password")
-        facts = {name: secrets.token_urlsafe(24) for name in names}
-        facts |= {f"{name}_port": free_port() for name in (SYNAPSE, AGENT, BRIDGE)}
+            return _read_facts(path)
+        facts: dict[str, Any] = {name: secrets.token_urlsafe(24) for name in _SECRET_FACTS}
+        facts |= {name: free_port() for name in _PORT_FACTS}
         write_private(path, json.dumps(facts, indent=1))
         return facts
 
     def _check_key_file(self) -> None:
         """A new key could not read the Matrix keys in the ledger."""
-        if self.key_file.exists() or not self.config_file.exists():
-            return
-        if json.loads(self.config_file.read_bytes()).get("encryption"):
+        loss = files.describe_loss(self.key_file)
+        if loss and config_files.read_last(self.config_file).get("encryption"):
             raise ConfigError(
-                f"the encryption key {self.key_file} is missing",
+                f"the encryption key {self.key_file} {loss}",
                 hint="restore it from a backup; or write the output of `openssl rand -hex 32` to "
                 "it, start again and run `a2a-bridge reset-encryption --yes`",
             )
@@ -211,13 +220,13 @@ class BridgeStack:
         """Senders keep the URL, so the port is kept too."""
         if "webhook_port" not in self.facts:
             self.facts["webhook_port"] = free_port()
-            write_private(self.base / "facts.json", json.dumps(self.facts, indent=1))
+            write_private(self.base / FACTS_FILE, json.dumps(self.facts, indent=1))
         return int(self.facts["webhook_port"])
 
     def _add_secrets(self, hooks: Mapping[str, Any]) -> dict[str, Any]:
         """Hooks without a secret share a generated one, which is valid for every scheme."""
         file = self.base / "webhook_secret"
-        if not file.exists():
+        if files.describe_loss(file):
             write_private(file, f"whsec_{secrets.token_hex(24)}")
         return {
             name: {"secret_file": str(file), **hook} if isinstance(hook, Mapping) else hook
@@ -332,8 +341,14 @@ class BridgeStack:
 
     async def _postgres_ready(self) -> bool:
         try:
-            connection = await asyncpg.connect(self.postgres.dsn())
-            await connection.close()  # raises too, if the server has just died
+            for database in ("postgres", *self.known_databases):
+                connection = await asyncpg.connect(self.postgres.dsn(database))
+                await connection.close()  # raises too, if the server has just died
+        except _DAMAGED as error:
+            cause = " ".join(str(error).split())
+            raise StorageError(
+                f"{self.postgres.data} is damaged: {cause}", hint=hints.explain_restore(self.base)
+            ) from None
         except (OSError, asyncpg.PostgresError):
             return False
         return True
@@ -406,6 +421,19 @@ class BridgeStack:
             START_TIMEOUT_S,
             f"{' and '.join(wanted)} to join",
         )
+
+
+def _read_facts(path: Path) -> dict[str, Any]:
+    try:
+        facts = files.read_config(path)
+    except files.FileError as error:
+        problem = files.describe_loss(path) or f"is damaged: {error.problem}"
+    else:
+        lacking = [name for name in (*_SECRET_FACTS, *_PORT_FACTS) if not facts.get(name)]
+        if not lacking:
+            return facts
+        problem = f"lacks {', '.join(lacking)}"
+    raise StorageError(f"{path} {problem}", hint=hints.explain_restore(path.parent))
 
 
 def _amend_agents(agents: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ import redis
 import redis.asyncio
 
 from corral.core.errors import UnavailableError
-from corral.core.redis.append_only import strip_trailing_zeros
+from corral.core.redis.append_only import check_files, strip_trailing_zeros
 from corral.cowboy.settings import REPLY_FOLDER
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
@@ -197,7 +197,7 @@ class AgentStack:
         }
         if self.options.through is not None:
             environment[DAEMON]["COWBOY_REDIS_URL"] = f"unix://{self.base / self.options.through}"
-        ready = {RUNNER: self._runner_ready, DAEMON: self._daemon_ready}
+        ready = {RUNNER: self._runner_ready, DAEMON: self.is_daemon_ready}
         return [
             Service(
                 prefix + name,
@@ -212,6 +212,7 @@ class AgentStack:
     # ------------------------------------------------------------ lifecycle
 
     async def __aenter__(self) -> Self:
+        check_files(self.server.directory / APPEND_ONLY)
         self.server.write()
         if repair := strip_trailing_zeros(self.server.directory / APPEND_ONLY):
             print(f"up: {repair}", file=sys.stderr, flush=True)
@@ -259,7 +260,7 @@ class AgentStack:
             return True
         return False
 
-    async def _daemon_ready(self, agent: str) -> bool:
+    async def is_daemon_ready(self, agent: str) -> bool:
         with suppress(OSError, ValueError, UnavailableError):
             status = await self.control({"op": "status"}, agent)
             return bool(status.get("ok"))

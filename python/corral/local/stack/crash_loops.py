@@ -17,7 +17,7 @@ DURATION_MIN_MS: Final = 10_000  # PostgreSQL fails to start until a killed one'
 STABLE_MS: Final = 30_000
 KILLED_AT_START_MS: Final = 1_000
 POLL_S: Final = 0.2  # unused; release 0.3 exports it
-STORES: Final = ("redis", "postgres")
+STORES: Final = ("redis", "postgres", "synapse", "gateway", "daemon")
 LOG_TAIL_BYTES: Final = 4096
 LOG_TAIL_LINES: Final = 15
 
@@ -48,7 +48,7 @@ async def _watch(supervisor: Supervisor) -> None:
     how = f"status {code}" if code >= 0 else f"signal {-code}"
     advice = f"\nIf its files are damaged, see {STORE_RUNBOOK}." if last.process in STORES else ""
     raise CrashLoopError(
-        f"{last.process} keeps exiting ({how}). The end of {log}:\n{_read_tail(log)}{advice}"
+        f"{last.process} keeps exiting ({how}). The end of {log}:\n{read_tail(log)}{advice}"
     )
 
 
@@ -74,7 +74,7 @@ def find_crash_loop(timeline: Iterable[Event]) -> Event | None:
     return None
 
 
-def _read_tail(log: Path) -> str:
+def read_tail(log: Path, count: int = LOG_TAIL_LINES) -> str:
     try:
         with log.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
@@ -82,5 +82,5 @@ def _read_tail(log: Path) -> str:
             lines = file.read().decode(errors="replace").splitlines()
     except OSError as error:
         lines = [f"(unreadable: {error.strerror})"]
-    tail = lines[-LOG_TAIL_LINES:] or ["(empty)"]
+    tail = lines[-count:] or ["(empty)"]
     return "\n".join(f"  {printable(line)}" for line in tail)

@@ -11,6 +11,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from corral.core.chat.commands import HANDOFF, PROJECT, TAKEBACK, AgentKind
+from corral.core.files import describe_loss
 from corral.core.http import probe
 from corral.cowboy.config import AcpRunner, ExecRunner, Runner, parse_sources
 from corral.cowboy.system_prompt import is_chat_agent
@@ -56,7 +57,7 @@ class Front:
         self.socket = self.folder / "socket"
         check_socket_path(self.socket)
         self.token_file = self.folder / "token"
-        if not self.token_file.exists():
+        if describe_loss(self.token_file):
             write_private(self.token_file, secrets.token_urlsafe(24) + "\n")
         self.config_file = self.folder / "gateway.json"
         config = self._config(deployment)

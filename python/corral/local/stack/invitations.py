@@ -1,6 +1,8 @@
 """Record which agents `corral up --bridge` has invited to its room."""
 
 import json
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from corral.core import files
@@ -13,7 +15,7 @@ RECORD_FILE: Final = "invited.json"
 
 def list_invited(stack: BridgeStack) -> list[str]:
     """Return the invited ghosts. Each of Synapse's databases has its own room."""
-    return _read_record(stack).get(stack.options.synapse_database, [])
+    return read_record(stack.base).get(stack.options.synapse_database, [])
 
 
 def are_all_invited(stack: BridgeStack) -> bool:
@@ -25,10 +27,23 @@ def are_all_invited(stack: BridgeStack) -> bool:
 
 
 def record_invited(stack: BridgeStack, ghosts: list[str]) -> None:
-    record = _read_record(stack) | {stack.options.synapse_database: ghosts}
+    record = read_record(stack.base) | {stack.options.synapse_database: ghosts}
     write_private(stack.base / SYNAPSE / RECORD_FILE, json.dumps(record))
 
 
-def _read_record(stack: BridgeStack) -> dict[str, list[str]]:
-    file = stack.base / SYNAPSE / RECORD_FILE
-    return files.read_config(file) if file.exists() else {}
+def reset_if_new(stack: BridgeStack) -> None:
+    """A database that Synapse is about to create has neither the account nor the room."""
+    if stack.options.synapse_database == "sqlite":
+        is_new = bool(files.describe_loss(stack.base / SYNAPSE / "synapse.db"))
+    else:
+        is_new = SYNAPSE not in stack.known_databases
+    with suppress(CorralError):  # the room's set-up reports an unreadable record
+        if is_new and list_invited(stack):
+            record = read_record(stack.base)
+            del record[stack.options.synapse_database]
+            write_private(stack.base / SYNAPSE / RECORD_FILE, json.dumps(record))
+
+
+def read_record(directory: Path) -> dict[str, list[str]]:
+    file = directory / SYNAPSE / RECORD_FILE
+    return {} if files.describe_loss(file) else files.read_config(file)

@@ -13,7 +13,7 @@ from corral.local.servers.redis import write_private
 from corral.local.stack.resident import Resident
 
 USAGE_FILE: Final = "usage.txt"
-FAILURE_FILE: Final = "failure.txt"  # why the latest start failed, if it was a service's
+FAILURE_FILE: Final = "failure.txt"  # what failed in the latest start, if it was a service's
 
 
 @dataclass(frozen=True)
@@ -43,10 +43,13 @@ class Mode:
         try:
             yield
         except CorralError as error:
-            if self.is_service:
-                with suppress(OSError):
-                    write_private(directory / FAILURE_FILE, str(error))
+            self.store_failure(directory, str(error))
             raise
+
+    def store_failure(self, directory: Path, text: str) -> None:
+        if self.is_service:
+            with suppress(OSError):
+                write_private(directory / FAILURE_FILE, text)
 
     async def stay(self, resident: Resident) -> None:
         """Keep the started deployment running. With `owns_process`, this never returns."""

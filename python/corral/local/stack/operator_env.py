@@ -1,7 +1,7 @@
 """The environment and files that let `cowboy` commands inspect a local deployment."""
 
 import shlex
-import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from corral.local.servers import config_files
@@ -42,4 +42,7 @@ def leave_only(agent: str, topology: Topology, *others: str) -> None:
     for file in topology.config_dir.glob("*/sources.json"):
         is_unused = file.parent.name not in (agent, *others)
         if is_unused and config_files.is_generated(file):
-            shutil.rmtree(file.parent)
+            file.unlink(missing_ok=True)
+            config_files.locate_copy(file).unlink()
+            with suppress(OSError):  # it has the user's files too
+                file.parent.rmdir()

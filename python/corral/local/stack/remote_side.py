@@ -30,7 +30,7 @@ class RemoteSide(GatewaySide):
         say_token = base / GATEWAY / SAY_TOKEN_FILE
         clients = {CLIENT: str(base / GATEWAY / "token"), "say": str(say_token)}
         super().__init__(base, None, agents, {**settings, "clients": clients})
-        if not say_token.exists():
+        if files.describe_loss(say_token):
             write_private(say_token, secrets.token_urlsafe(24) + "\n")
         self.settings = load(GatewaySettings, **files.read_config(self.front.config_file))
         certificates.prepare_context(self.settings)

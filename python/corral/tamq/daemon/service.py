@@ -13,6 +13,7 @@ from corral.core import logs
 from corral.core.clock import SystemClock
 from corral.core.errors import ConfigError, CorralError, StorageError, UnavailableError
 from corral.core.notify import Notifier
+from corral.core.sqlite import loss
 from corral.core.system import sockets
 from corral.core.system.garbage import limit_collections
 from corral.tamq.daemon import metrics
@@ -71,7 +72,7 @@ def lock_file(path: Path, what: str) -> int:
 
 
 def check_state(folder: Path, database: Path) -> None:
-    """Raise `ConfigError` if other users can write to the state directory. Blocking."""
+    """Refuse a state directory that other users can write, or a lost database. Blocking."""
     status = folder.stat()
     hint = f"chmod 700 {folder}"
     writable_by_others = status.st_mode & 0o022
@@ -83,6 +84,7 @@ def check_state(folder: Path, database: Path) -> None:
         )
     if readable_by_others:
         _log.warning("other users can read the state folder", path=str(folder), hint=hint)
+    loss.check_not_lost(database)
     with suppress(FileNotFoundError):
         if database.stat().st_size == 0:
             _log.warning("the database file was empty; starting a new queue", path=str(database))
@@ -156,6 +158,7 @@ class Daemon:
             locks.append(await asyncio.to_thread(lock_file, socket_lock, str(settings.socket)))
             await asyncio.to_thread(check_state, settings.state_dir, settings.database)
             async with self.writer, self.capture:
+                await asyncio.to_thread(loss.mark_created, settings.database)
                 await self._serve()
         finally:
             for handle in locks:

@@ -1,0 +1,137 @@
+"""Refuse a start that would put a new, empty store in the place of a lost one.
+
+A deployment lists its stores once they are set up. A store that is not listed may be created, so an
+interrupted first start can be repeated. An agent's ledger is not listed: Redis knows its identity,
+and its loss stops only that agent (see `stack.daemon_faults`).
+"""
+
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from corral.core import files
+from corral.core.errors import ConfigError, StorageError
+from corral.core.redis import append_only
+from corral.local import hints
+from corral.local.account_up import RECORD_FILE as ACCOUNTS_FILE
+from corral.local.config.last_start import find_synapse_database
+from corral.local.servers import postgres
+from corral.local.servers.redis import write_private
+from corral.local.servers.redis_data import APPEND_ONLY
+from corral.local.stack import invitations
+from corral.local.stack.bridge import FACTS_FILE, SYNAPSE
+from corral.local.stack.mode import USAGE_FILE
+
+RECORD_FILE: Final = "stores.txt"
+HEADER: Final = "# Corral does not start if one of these is missing or empty.\n"
+CLUSTER: Final = "pg/data"
+SIGNING_KEY: Final = "synapse/signing.key"
+SYNAPSE_DATABASE: Final = "synapse/synapse.db"
+_REDIS: Final = f"redis/{APPEND_ONLY}"
+_GATEWAY: Final = "gateway/gateway.db"
+_AGENT_FOLDERS: Final = ("", "agents/")  # without and with a bridge
+_SQLITE_HEADER: Final = b"SQLite format 3\0"
+# Deleting one of these is the way to replace it.
+_SECRETS: Final = {
+    "webhook_secret": "give the new secret to the webhooks' senders",
+    "gateway/token": "copy the new token to the bridge's machine",
+    "gateway/tls.pem": "give the bridge the new URL, which has the certificate's fingerprint",
+}
+
+
+def check_stores(directory: Path) -> None:
+    """Raise `StorageError` for a lost or damaged store. The caller holds the deployment's lock."""
+    try:
+        postgres.check_cluster(directory / CLUSTER)
+        for folder in _AGENT_FOLDERS:
+            append_only.check_files(directory / folder / _REDIS)
+        if find_synapse_database(directory) == "sqlite":
+            _check_header(directory / SYNAPSE_DATABASE)
+        _check_listed(directory)
+    except StorageError as error:
+        raise StorageError(error.message, hint=hints.explain_restore(directory)) from None
+
+
+def record_stores(directory: Path) -> None:
+    """List the stores that exist. Call this only when none of them is being set up."""
+    names = [FACTS_FILE, CLUSTER, SIGNING_KEY, *_SECRETS]
+    if find_synapse_database(directory) == "sqlite":
+        names.append(SYNAPSE_DATABASE)
+    for folder in _AGENT_FOLDERS:
+        names += [folder + _REDIS, folder + _GATEWAY]
+    _write_record(directory, [name for name in names if not files.describe_loss(directory / name)])
+
+
+def list_databases(directory: Path) -> list[str]:
+    """Return the databases that PostgreSQL must already have."""
+    if CLUSTER not in _list_stores(directory):
+        return []
+    return ["bridge", SYNAPSE] if "postgres" in _list_homeservers(directory) else ["bridge"]
+
+
+def _check_header(database: Path) -> None:
+    with suppress(OSError), database.open("rb") as file:
+        if file.read(len(_SQLITE_HEADER)) not in (b"", _SQLITE_HEADER):
+            raise StorageError(f"{database} is not a database")
+
+
+def _check_listed(directory: Path) -> None:
+    names = _list_stores(directory)
+    problems = []
+    for name in names:
+        path = directory / name
+        loss = files.describe_loss(path)
+        if loss and name in _SECRETS:
+            path.unlink(missing_ok=True)
+            print(f"up: warning: {path} {loss}; {_SECRETS[name]}", file=sys.stderr, flush=True)
+        elif loss:
+            problems.append(f"{path} {loss}")
+    if problems:
+        _write_record(directory, names)  # a user without a backup edits it
+        raise StorageError(f"{' and '.join(problems)}, but this deployment has run before")
+
+
+def _write_record(directory: Path, names: Iterable[str]) -> None:
+    write_private(directory / RECORD_FILE, HEADER + "".join(f"{name}\n" for name in names))
+
+
+def _list_stores(directory: Path) -> list[str]:
+    record = directory / RECORD_FILE
+    if files.describe_loss(record):
+        return list(_infer_stores(directory))
+    lines = [line.strip() for line in files.read_text(record).splitlines()]
+    return [line for line in lines if line and not line.startswith("#")]
+
+
+def _infer_stores(directory: Path) -> Iterator[str]:
+    """Releases up to 0.7 list nothing, but they write some files only after a store is set up."""
+    homeservers = _list_homeservers(directory)
+    if homeservers or os.access(directory / ACCOUNTS_FILE, os.F_OK):
+        yield from (FACTS_FILE, CLUSTER)
+    if homeservers:
+        yield SIGNING_KEY
+    if "sqlite" in homeservers and find_synapse_database(directory) == "sqlite":
+        yield SYNAPSE_DATABASE
+    for folder in _AGENT_FOLDERS:
+        if any((directory / folder).glob("state/*/ledger.db")):
+            yield folder + _REDIS
+        if _has_gateway_been_ready(directory, directory / folder):
+            yield folder + _GATEWAY
+
+
+def _list_homeservers(directory: Path) -> list[str]:
+    """Return the kinds of database with which Synapse and the bridge have run."""
+    with suppress(ConfigError):
+        return list(invitations.read_record(directory))
+    return []
+
+
+def _has_gateway_been_ready(directory: Path, agent_folder: Path) -> bool:
+    """Whether a start has finished since the gateway's process was last started."""
+    with suppress(OSError):
+        started_ns = (agent_folder / "pids/gateway").stat().st_mtime_ns
+        return (directory / USAGE_FILE).stat().st_mtime_ns > started_ns
+    return False
