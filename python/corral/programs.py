@@ -1,6 +1,7 @@
 """Run the services' command-line programs and parse their JSON, for `overview` and `backup`.
 
-A host has wrappers on PATH that switch to the right user. In a checkout, the modules are run.
+A host has wrappers on PATH that switch to the right user. Otherwise this release's modules run,
+because the programs on PATH may be those of another release.
 """
 
 import asyncio
@@ -26,6 +27,9 @@ ENV_FILE: Final = "env"
 NETWORK_FILE: Final = "network.json"
 EXPORT: Final = re.compile(r"export ([A-Z][A-Z0-9_]*)=(.*)")
 _SETTING_PREFIXES: Final = ("COWBOY_", "TAMQ_", "BRIDGE_", "GATEWAY_")
+_OF_DEPLOYMENT: Final = "CORRAL_OF_DEPLOYMENT"  # set if the services are those of a `corral up`
+_ENTRY_POINT: Final = re.compile(rb"^from corral\.[\w.]+ import ", re.MULTILINE)
+_SCRIPT_MAX_BYTES: Final = 65_536
 HOST_FILES: Final = {
     "BRIDGE_CONFIG": "a2a-bridge/settings.json",
     "GATEWAY_CONFIG": "a2a-gateway/settings.json",
@@ -58,8 +62,26 @@ class Program:
 
     def argv(self, path: str | None = None) -> list[str]:
         """The command line that starts the program."""
-        program = shutil.which(self.name, path=path)
-        return [program] if program else [sys.executable, "-P", "-m", self.module]
+        if path is None:
+            path = os.environ.get("PATH", os.defpath)
+        for folder in path.split(os.pathsep):
+            program = shutil.which(self.name, path=folder)
+            if program and _is_wrapper(Path(program)):
+                return [program]
+        return [sys.executable, "-P", "-m", self.module]
+
+    def choose_argv(self, variables: Mapping[str, str]) -> list[str]:
+        """Like `argv`. A host's wrapper would run the host's release for a `corral up` too."""
+        return self.argv("" if variables.get(_OF_DEPLOYMENT) else variables.get("PATH"))
+
+
+def _is_wrapper(program: Path) -> bool:
+    """False for what an installer writes: a package's script, or a version manager's shim."""
+    if program.parent.name == "shims":
+        return False
+    with suppress(OSError), program.open("rb") as file:
+        return not _ENTRY_POINT.search(file.read(_SCRIPT_MAX_BYTES))
+    return True
 
 
 COWBOY: Final = (Question("agents", ("status",)),)
@@ -133,6 +155,8 @@ def build_variables(directories: Sequence[Path], search_path: str) -> dict[str, 
     merged = environment(directories, os.environ)
     settings = {name: value for name, value in merged.items() if is_setting(name)}
     others = {name: value for name, value in os.environ.items() if not is_setting(name)}
+    if directories:
+        settings[_OF_DEPLOYMENT] = "1"
     return others | settings | {"PATH": search_path}
 
 
@@ -175,7 +199,7 @@ async def start(
     stdin: int = asyncio.subprocess.DEVNULL,
 ) -> asyncio.subprocess.Process:
     """Start a subcommand with `--json`. Raises `OSError`."""
-    argv = await asyncio.to_thread(program.argv, variables.get("PATH"))
+    argv = await asyncio.to_thread(program.choose_argv, variables)
     return await asyncio.create_subprocess_exec(
         *argv,
         *words,

@@ -1,7 +1,7 @@
 """Run the services' commands in forks of this process, which import their libraries only once.
 
 Importing takes most of a command's time. Each fork still has its own environment, exit status and
-timeout. A program from elsewhere on PATH, such as a host's wrapper, is executed as usual.
+timeout. A host's wrapper is executed as usual.
 """
 
 import asyncio
@@ -10,11 +10,9 @@ import importlib
 import os
 import signal
 import sys
-import sysconfig
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
-from pathlib import Path
 from typing import Final, NoReturn
 
 from corral import programs
@@ -69,12 +67,7 @@ def query_all(
 
 def _is_own(program: Program, variables: Mapping[str, str]) -> bool:
     """Whether the program's command line would only run our own module in our own interpreter."""
-    command = program.argv(variables.get("PATH"))[0]
-    if command == sys.executable:
-        return True
-    script = Path(sysconfig.get_path("scripts"), program.name)
-    # Outside a virtual environment, that folder may hold an administrator's wrapper.
-    return sys.prefix != sys.base_prefix and Path(command).resolve() == script.resolve()
+    return program.choose_argv(variables)[0] == sys.executable
 
 
 class _Fork:

@@ -13,6 +13,7 @@ from corral.programs import (
     DOCTOR,
     PROGRAMS,
     Answer,
+    build_variables,
     environment,
     find_configured,
     of_host,
@@ -87,7 +88,7 @@ def test_error_keeps_its_message() -> None:
     assert found == Answer("doctor", trouble="nobody listens (start it)")
 
 
-async def test_a_program_on_the_path_is_asked_before_the_module(tmp_path: Path) -> None:
+async def test_a_wrapper_on_the_path_is_asked_before_the_module(tmp_path: Path) -> None:
     program = tmp_path / "cowboy"
     program.write_text('#!/bin/sh\necho "{\\"words\\": \\"$*\\"}"\n', encoding="utf-8")
     program.chmod(stat.S_IRWXU)
@@ -99,6 +100,26 @@ async def test_a_program_on_the_path_is_asked_before_the_module(tmp_path: Path) 
 
 def test_module_is_run_without_a_wrapper(tmp_path: Path) -> None:
     assert COWBOY.argv(str(tmp_path))[0] == sys.executable
+
+
+def write_program(folder: Path, text: str) -> Path:
+    folder.mkdir()
+    program = folder / "cowboy"
+    program.write_text(text, encoding="utf-8")
+    program.chmod(stat.S_IRWXU)
+    return program
+
+
+def test_another_installation_is_passed_over_but_not_a_hosts_wrapper(tmp_path: Path) -> None:
+    write_program(tmp_path / "pipx", "#!/old/bin/python\nfrom corral.cowboy.main import cli\n")
+    write_program(tmp_path / "shims", '#!/bin/sh\nexec pyenv exec cowboy "$@"\n')
+    wrapper = write_program(tmp_path / "host", '#!/bin/sh\nexec systemd-run cowboy "$@"\n')
+    installed = f"{tmp_path}/pipx:{tmp_path}/shims"
+    assert COWBOY.choose_argv(build_variables([], installed))[0] == sys.executable
+    on_host = f"{installed}:{wrapper.parent}"
+    assert COWBOY.choose_argv(build_variables([], on_host)) == [str(wrapper)]
+    (tmp_path / "env").touch()  # a `corral up` on that host
+    assert COWBOY.choose_argv(build_variables([tmp_path], on_host))[0] == sys.executable
 
 
 async def test_a_program_that_hangs_is_ended(tmp_path: Path) -> None:
