@@ -68,6 +68,7 @@ def parse(
     if given.account and given.a2a and flags.names_program(given, command):
         parser.error("--account is for one agent; give each its own account in corral.toml")
 
+    given.may_ask = purpose is Purpose.INSTALL and not given.check  # a start never waits
     amends = _amends(given, file, purpose)
     writable = list_writable([given.dir])
     given.configuration = configure(given, command, file, amends=amends, writable=writable)

@@ -1,5 +1,6 @@
 """`--sandbox-tools`, and the warnings about what a sandbox hides. Bubblewrap is real."""
 
+import json
 import os
 import re
 import shutil
@@ -147,6 +148,49 @@ def test_the_real_rustup_runs_cargo(monkeypatch):
         assert not read_warnings(home)
         shutil.rmtree(home / ".rustup/toolchains" / toolchain.name)
         assert "cargo fails in the sandbox" in read_warnings(home)
+
+
+def link_as_npm(home, source):
+    (home / ".local/lib/node_modules/@me").mkdir(parents=True)
+    (home / ".local/lib/node_modules/@me/tool").symlink_to(source)
+    (home / ".local/bin/tool").symlink_to("../lib/node_modules/@me/tool/bin/cli")
+
+
+def link_as_pnpm(home, _source):
+    script = 'basedir=$(dirname "$0"); exec sh "$basedir/../../src/tool/bin/cli" "$@"'
+    write_script(home / ".local/bin/tool", script)
+
+
+def install_as_editable(home, source):
+    write_script(home / ".local/bin/tool", f"sh {source}/bin/cli")
+    recorded = home / ".local/lib/python3.13/site-packages/tool-1.dist-info"
+    write(recorded / "RECORD", "../../../bin/tool,sha256=0,1\n")
+    origin = {"url": source.as_uri(), "dir_info": {"editable": True}}
+    write(recorded / "direct_url.json", json.dumps(origin))
+
+
+@pytest.mark.parametrize(
+    "install",
+    [
+        link_as_npm,
+        pytest.param(link_as_pnpm, marks=pytest.mark.suite("ci")),
+        pytest.param(install_as_editable, marks=pytest.mark.suite("ci")),
+    ],
+)
+def test_a_linked_tools_source_is_named_and_shown_only_on_request(home, capsys, install):
+    source = home / "src/tool"
+    write(source / "package.json", "{}")
+    write_script(source / "bin/cli", f"cat {source}/package.json")
+    install(home, source)
+    start(home, "--sandbox --sandbox-tools -- cat")
+    printed = capsys.readouterr().err
+    assert "found: only system programs" in printed
+    assert f"not shown: {source}, the source of tool" in printed
+    assert not run_inside(home, "cat", f"{source}/package.json").stdout
+
+    start(home, f"--sandbox --sandbox-tools --sandbox-readable {source} -- cat")
+    assert "found: tool" in capsys.readouterr().err
+    assert run_inside(home, "tool").stdout == "{}"
 
 
 def test_the_doctor_runs_a_shown_tool(home):

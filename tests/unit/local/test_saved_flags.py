@@ -113,6 +113,12 @@ def read_allowed():
     return [user.partition(":")[0] for user in allowed]
 
 
+def install(line):
+    argv = ["--dir", "state", *shlex.split(line)]
+    given = up_options.parse(argv, check_agents=False, command_name="service install")
+    given.configuration.store(save=True)
+
+
 def type_answers(monkeypatch, typed):
     monkeypatch.setattr(terminal, "has_terminal", lambda: True)
     monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
@@ -127,15 +133,25 @@ def test_entries_of_an_earlier_release_stay_until_a_person_decides(monkeypatch, 
         start(f"--save {ACCOUNT}")
         assert "warning: bridge.allowed_senders keeps @ex" in capsys.readouterr().err
     type_answers(monkeypatch, "what?\n")
-    start(f"--save {ACCOUNT}")
+    install(ACCOUNT)
     assert read_allowed() == ["@me", "@ex", "@friend"]
 
     type_answers(monkeypatch, "y\n\n")
-    start(f"--save {ACCOUNT}")
+    install(ACCOUNT)
     assert read_allowed() == ["@me", "@friend"]
     assert "also has @ex:corral.test" in capsys.readouterr().err
-    start(f"--save {ACCOUNT}")
+    install(ACCOUNT)
     assert "Remove it?" not in capsys.readouterr().err
+
+
+def test_a_start_in_a_terminal_keeps_an_entry_without_asking(monkeypatch, capsys):
+    save_as_old_release()
+    type_answers(monkeypatch, "y\ny\n")
+    start(f"--save {ACCOUNT}")
+    assert read_allowed() == ["@me", "@ex", "@friend"]
+    printed = capsys.readouterr().err
+    assert "warning: bridge.allowed_senders keeps @ex" in printed
+    assert "Remove it?" not in printed
 
 
 def test_the_record_of_one_file_removes_nothing_from_another():

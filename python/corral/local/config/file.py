@@ -284,7 +284,8 @@ def configure(
         tables.setdefault("agents", {})[name] = table
     if getattr(given, "sandbox_tools", False):
         local = description.read_local_agents(tables, file.path.parent, given.dir)
-        sandbox_tools.add_tools(table, local.values(), [given.dir, *writable])
+        readable = local[name].sandbox_readable if name in local else ()
+        sandbox_tools.add_tools(table, local.values(), [given.dir, *writable], readable)
     if getattr(given, "sandbox", None):
         for other, table in tables["agents"].items():
             if not table.get("sandbox"):
@@ -382,7 +383,7 @@ def _combine(
     if amends or file.generated:
         is_known = _is_last_file(file.path, given.dir)
         recorded = hand_edits.read_flag_lists(given.dir) if is_known else {}
-        may_ask = amends and not (given.check or given.service)
+        may_ask = amends and getattr(given, "may_ask", False)
         record = hand_edits.keep_added_entries(
             file.tables, tables, lists, recorded, file.path, may_ask=may_ask
         )

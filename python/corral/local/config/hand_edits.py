@@ -77,7 +77,7 @@ def keep_added_entries(
         if unknown:
             _note(
                 f"warning: {setting} keeps {_join(unknown)}, which you or an earlier release "
-                f"saved; to remove an entry, repeat this command in a terminal, or edit {path}"
+                f"saved; to remove an entry, edit {path}"
             )
         if known := [entry for entry in added if entry not in unknown]:
             _note(f"{setting} keeps {_join(known)}; to remove an entry, edit {path}")

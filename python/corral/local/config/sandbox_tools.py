@@ -2,10 +2,12 @@
 
 import os
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from corral.core.text import printable
+from corral.cowboy.runner.sandbox.confinement import SYSTEM
+from corral.cowboy.runner.sandbox.layout import is_within
 from corral.local.config import sandboxes
 from corral.local.config.toml_text import Tables
 from corral.local.stack import location
@@ -14,8 +16,16 @@ from corral.local.tools.discovery import Tools, find_tools
 from corral.local.tools.visibility import format_names
 
 
-def add_tools(table: Tables, agents: Iterable[OwnAgent], untrusted: Iterable[Path]) -> None:
-    """Replace the table's tools with those on this process's PATH, outside `untrusted`."""
+def add_tools(
+    table: Tables,
+    agents: Iterable[OwnAgent],
+    untrusted: Iterable[Path],
+    readable: Iterable[str] = (),
+) -> None:
+    """Replace the table's tools with those on this process's PATH, outside `untrusted`.
+
+    `readable` is what the user shows to this agent.
+    """
     excluded = [*untrusted, location.find_state_folder(), *sandboxes.list_writable(agents)]
     real = [Path(os.path.realpath(path)) for path in excluded]
     tools = find_tools(os.environ.get("PATH", os.defpath), real)
@@ -24,12 +34,21 @@ def add_tools(table: Tables, agents: Iterable[OwnAgent], untrusted: Iterable[Pat
     for key in TOOL_KEYS:
         if not table[key]:
             del table[key]
-    for line in _describe_tools(tools):
+    shown = [Path(os.path.realpath(path)) for path in (*SYSTEM, *tools.paths, *readable)]
+    for line in _describe_tools(tools, shown):
         print(printable(line), file=sys.stderr, flush=True)
 
 
-def _describe_tools(tools: Tools) -> Iterator[str]:
-    yield f"up: --sandbox-tools found: {format_names(tools.names) or 'only system programs'}"
+def _describe_tools(tools: Tools, shown: Sequence[Path]) -> Iterator[str]:
+    lacking: dict[Path, list[str]] = {}  # the tools that need a source folder, by that folder
+    working = []
+    for name in tools.names:
+        hidden = [source for source in tools.sources[name] if not is_within(source, shown)]
+        for source in hidden:
+            lacking.setdefault(source, []).append(name)
+        if not hidden:
+            working.append(name)
+    yield f"up: --sandbox-tools found: {format_names(working) or 'only system programs'}"
     folders: dict[Path, list[str]] = {}
     for path in tools.paths:
         folders.setdefault(path.parent, []).append(path.name)
@@ -39,3 +58,8 @@ def _describe_tools(tools: Tools) -> Iterator[str]:
         yield f"  variable {name}={value}"
     for path in tools.withheld:
         yield f"  not shown: {path} may hold a secret; if not, add it to sandbox_readable"
+    for source, names in lacking.items():
+        yield (
+            f"  not shown: {source}, the source of {format_names(names)}; to use that, add the "
+            "folder to sandbox_readable, or pass --sandbox-readable"
+        )

@@ -16,6 +16,7 @@ from corral.cowboy.runner.sandbox.programs import list_companions, passes_throug
 from corral.local.tools import installations
 from corral.local.tools.installations import MANAGERS, holds_secrets
 from corral.local.tools.scripts import is_withheld
+from corral.local.tools.sources import list_sources
 
 # Windows' programs under WSL, snaps, Flatpaks and setuid wrappers cannot run in a sandbox.
 _FOREIGN: Final = re.compile(r"^/mnt/[a-z]/|/snap/bin|/flatpak/exports/|^/run/wrappers/")
@@ -27,6 +28,7 @@ class Tools:
     paths: list[Path] = field(default_factory=list)
     variables: dict[str, str] = field(default_factory=dict)
     withheld: list[Path] = field(default_factory=list)  # files that may hold a secret
+    sources: dict[str, list[Path]] = field(default_factory=dict)  # by tool; none is in `paths`
 
 
 def list_programs(search_path: str, excluded: Sequence[Path]) -> list[Path]:
@@ -58,6 +60,7 @@ def find_tools(search_path: str, excluded: Sequence[Path]) -> Tools:
             if is_withheld(program, (*needed, *tools.paths)):
                 tools.withheld.append(program)
             else:
+                tools.sources[program.name] = list_sources(program)
                 tools.names.append(program.name)
                 tools.paths += [path for path in needed if path not in tools.paths]
     tools.paths = _select_paths(tools.paths, excluded)
