@@ -1,18 +1,24 @@
 """Restoring the folder of a `corral up` destroys nothing, and writes only inside that folder."""
 
+import errno
 import os
 import stat
 import tarfile
+from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from corral.backup import archive
 from corral.backup.create import create_backup
+from corral.backup.paths import Place
+from corral.backup.restore import verify_backup
 from corral.core.errors import ConfigError, StorageError, UsageError
 from corral.local import up_options
-from corral.local.backups.layout import FILES, LAYOUT_FILE, Layout
+from corral.local.backups.layout import FILES, LAYOUT_FILE, Layout, LocalHost
 from corral.local.backups.restore import restore
 from corral.local.stack import lifecycle
+from corral.main import cli
 
 CLONES = "state/scout/channels/checkouts-scout/a2a"
 
@@ -98,3 +104,30 @@ def test_an_archive_cannot_write_outside_the_folder(tmp_path, name):
     with pytest.raises((StorageError, FileExistsError)):
         archive.unpack(tmp_path / FILES, tmp_path / "up")
     assert not (tmp_path / "outside").exists()
+
+
+def test_a_backup_names_an_unreadable_file_and_fails(tmp_path, monkeypatch):
+    folder = tmp_path / "up"
+    (folder / "work").mkdir(parents=True)
+    (folder / "env").touch()
+    for name in ("locked", "other"):
+        (folder / "work" / name).write_text(name)
+    # With one small store, no service has to run. Root would read a file of mode 0.
+    monkeypatch.setattr(LocalHost, "places", lambda _: {"none": Place("none", folder / "none")})
+    opener = Path.open
+
+    def open_unless_locked(path, *arguments, **options):
+        if path.name == "locked":
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return opener(path, *arguments, **options)
+
+    monkeypatch.setattr(Path, "open", open_unless_locked)
+    monkeypatch.setattr(os, "umask", lambda _: None)
+    target = tmp_path / "backup"
+    with lifecycle.locked(folder):
+        lifecycle.announce(folder, "scout")
+        done = CliRunner().invoke(cli, ["backup", "--dir", str(folder), str(target)])
+    assert done.exit_code == 1
+    assert "work/locked: Permission denied" in done.output
+    assert "lacks 1 unreadable path" in done.output
+    assert [missing.path for missing in verify_backup(target, print).missing] == ["work/locked"]
