@@ -63,7 +63,7 @@ def run_locked(directory: Path, prepare: Callable[[], Parts], mode: Mode) -> int
 
     async def work() -> None:
         with mode.record_failure(directory):
-            stores.check_stores(directory)
+            await asyncio.to_thread(stores.check_stores, directory)
             parts = prepare()
             if parts.bridge:
                 directory.chmod(0o711)  # PostgreSQL may run as another user
@@ -104,7 +104,7 @@ async def _serve(parts: Parts, mode: Mode) -> None:
             is_new = await trial_room.set_up(bridge)
     elif agents:
         await _start_agents(agents, parts.processes, is_plain=is_plain)
-    stores.record_stores(parts.directory)
+    await asyncio.to_thread(stores.record_stores, parts.directory)
     damage = await _find_damaged_agents(parts, mode)
     await reachability.warn_of_unreachable(
         agents.own_agents if agents else {},
@@ -163,8 +163,8 @@ async def _prepare_bridge(stack: BridgeStack, mode: Mode) -> None:
     if not stack.options.has_synapse:
         await account_up.check_first_start(stack, is_service=mode.is_service)
     await PortWatch.from_stack(stack).wait_until_free()
-    stack.known_databases = stores.list_databases(stack.base)
-    invitations.reset_if_new(stack)
+    stack.known_databases = await asyncio.to_thread(stores.list_databases, stack.base)
+    await asyncio.to_thread(invitations.reset_if_new, stack)
     await asyncio.to_thread(stack.postgres.prepare, durable=True)
 
 

@@ -290,6 +290,15 @@ def test_an_empty_database_file_starts_a_new_queue_with_a_warning(process: Proce
     assert "starting a new queue" in process.log.read_text()
 
 
+def test_a_queue_that_was_emptied_after_its_use_is_refused(process: Process) -> None:
+    process.start()
+    assert process.stop() == 0
+    (process.folder / "state" / "queue.db").write_bytes(b"")
+    done = process.run("serve")
+    assert done.returncode == 74
+    assert b"queue.db is empty" in done.stderr
+
+
 def test_a_read_only_queue_is_refused_and_leaves_no_files(process: Process) -> None:
     process.start()
     assert process.stop() == 0
