@@ -137,11 +137,15 @@ def blocking_detector() -> BlockBuster:
             "asyncpg/connect_utils.py", "_parse_connect_dsn_and_args"
         )
         # The local stack reads its own settings through the helpers in `corral.core`.
-        detector.functions[function].can_block_in("corral/local/stack/bridge.py", "_load_settings")
+        detector.functions[function].can_block_in(
+            "corral/local/stack/bridge.py", {"_load_settings", "_read_facts", "_check_key_file"}
+        )
     for function in detector.functions.values():  # also Redis' files, and the agent's program
         function.can_block_in(
-            "corral/core/redis/append_only.py", {"list_files", "strip_trailing_zeros"}
+            "corral/core/redis/append_only.py",
+            {"list_files", "check_files", "strip_trailing_zeros"},
         )
+        function.can_block_in("corral/core/files.py", "describe_loss")
         function.can_block_in("corral/local/stack/gateway.py", "_describe_commands")
     return detector
 
