@@ -11,9 +11,10 @@ from contextlib import contextmanager
 import pytest
 
 from corral.local.servers import wait
-from corral.local.servers.matrix_client import shown
+from corral.local.servers.matrix_client import Person, shown
 from corral.local.servers.supervisor import left_behind
 from corral.local.stack.topology import passable_base
+from corral.local.stack.trial_room import find_room
 from tests.contract.compat.releases import extract_release
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.bridge.homeserver import ready_to_start
@@ -28,6 +29,7 @@ command = ["tr", "a-z", "A-Z"]
 [agents.mirror]
 command = ["rev"]
 """
+LOGIN = r"homeserver (\S+) +user (\S+) +password (\S+)"
 UP = ("--dir", "d")
 AOF = "agents/redis/appendonlydir"
 LEDGER = "agents/state/scout/ledger.db"
@@ -144,8 +146,11 @@ def check_refusal(shell, path):
 
 
 async def read_room(shell):
-    async with shell.room() as (person, room_id):  # with the password that `up` prints
-        return [shown(event) for event in await person.history(room_id)]
+    """Log in as the start has told the user to."""
+    url, user, password = re.search(LOGIN, shell.printed).groups()
+    async with Person(url, user) as person:
+        await person.login(password)
+        return [shown(event) for event in await person.history(await find_room(person))]
 
 
 def check_working(shell):
