@@ -17,8 +17,9 @@ from corral.core.errors import ConfigError, StorageError
 from corral.core.redis import append_only
 from corral.local import hints
 from corral.local.account_up import RECORD_FILE as ACCOUNTS_FILE
+from corral.local.config.file import FILE_NAME as CONFIG_FILE
 from corral.local.config.last_start import find_synapse_database
-from corral.local.servers import postgres
+from corral.local.servers import config_files, postgres
 from corral.local.servers.redis import write_private
 from corral.local.servers.redis_data import APPEND_ONLY
 from corral.local.stack import invitations
@@ -26,7 +27,7 @@ from corral.local.stack.bridge import FACTS_FILE, SYNAPSE
 from corral.local.stack.mode import USAGE_FILE
 
 RECORD_FILE: Final = "stores.txt"
-HEADER: Final = "# Corral does not start if one of these is missing or empty.\n"
+HEADER: Final = "# A start checks that none of these is missing or empty.\n"
 CLUSTER: Final = "pg/data"
 SIGNING_KEY: Final = "synapse/signing.key"
 SYNAPSE_DATABASE: Final = "synapse/synapse.db"
@@ -34,11 +35,13 @@ _REDIS: Final = f"redis/{APPEND_ONLY}"
 _GATEWAY: Final = "gateway/gateway.db"
 _AGENT_FOLDERS: Final = ("", "agents/")  # without and with a bridge
 _SQLITE_HEADER: Final = b"SQLite format 3\0"
+_CERTIFICATE: Final = "gateway/tls.pem"
 # Deleting one of these is the way to replace it.
-_SECRETS: Final = {
+_REPLACEABLE: Final = {
+    CONFIG_FILE: "the agents and settings that it had no longer apply",
     "webhook_secret": "give the new secret to the webhooks' senders",
     "gateway/token": "copy the new token to the bridge's machine",
-    "gateway/tls.pem": "give the bridge the new URL, which has the certificate's fingerprint",
+    _CERTIFICATE: "give the bridge the new URL, which has the certificate's fingerprint",
 }
 
 
@@ -53,11 +56,15 @@ def check_stores(directory: Path) -> None:
         _check_listed(directory)
     except StorageError as error:
         raise StorageError(error.message, hint=hints.explain_restore(directory)) from None
+    except OSError as error:
+        raise StorageError(f"{error.filename or directory}: {error.strerror}") from None
 
 
 def record_stores(directory: Path) -> None:
     """List the stores that exist. Call this only when none of them is being set up."""
-    names = [FACTS_FILE, CLUSTER, SIGNING_KEY, *_SECRETS]
+    names = [FACTS_FILE, CLUSTER, SIGNING_KEY, *_REPLACEABLE]
+    if config_files.is_generated(directory / CONFIG_FILE):
+        names.remove(CONFIG_FILE)
     if find_synapse_database(directory) == "sqlite":
         names.append(SYNAPSE_DATABASE)
     for folder in _AGENT_FOLDERS:
@@ -84,9 +91,10 @@ def _check_listed(directory: Path) -> None:
     for name in names:
         path = directory / name
         loss = files.describe_loss(path)
-        if loss and name in _SECRETS:
-            path.unlink(missing_ok=True)
-            print(f"up: warning: {path} {loss}; {_SECRETS[name]}", file=sys.stderr, flush=True)
+        if loss and name in _REPLACEABLE:
+            if name == _CERTIFICATE:  # the gateway replaces only a missing one
+                path.unlink(missing_ok=True)
+            print(f"up: warning: {path} {loss}; {_REPLACEABLE[name]}", file=sys.stderr, flush=True)
         elif loss:
             problems.append(f"{path} {loss}")
     if problems:

@@ -191,6 +191,22 @@ def test_a_lost_ledger_stops_only_its_agent(shell, lose):
         check_working(shell)
 
 
+@pytest.mark.suite("ci")
+def test_the_last_intact_agent_runs_beside_two_damaged_ones(reachable):
+    shell = Shell(reachable)
+    tables = [f'[agents.{name}]\ncommand = ["rev"]\n' for name in ("scout", "smith", "mirror")]
+    (reachable / "corral.toml").write_text("agents_only = true\n" + "".join(tables))
+    with shell.up(*UP, "--config", "corral.toml"):
+        pass
+    overwrite(find(shell, "state/scout/ledger.db"))
+    empty(find(shell, "state/smith/ledger.db"))
+    with shell.up(*UP):
+        assert "up: running, but scout and smith cannot work" in shell.printed
+        assert "scout/ledger.db: is not a database" in shell.printed
+        assert "adopt smith" in shell.printed
+        assert shell.say(*UP, "--agent", "mirror", "stressed") == "desserts"
+
+
 def test_the_printed_command_adopts_an_empty_ledger(shell):
     empty(find(shell, LEDGER))
     with shell.up(*UP):

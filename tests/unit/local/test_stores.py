@@ -11,6 +11,7 @@ from corral.local import stores, up
 from corral.local.config.last_start import find_synapse_database
 from corral.local.servers import config_files
 from corral.local.servers.postgres import PostgresServer, check_cluster, choose_postgres
+from corral.local.stack import daemon_faults
 from corral.local.stack.bridge import BridgeStack, Options
 from corral.local.stack.topology import passable_base
 from tests.harness.agents.lab import write
@@ -105,3 +106,19 @@ def test_synapse_keeps_its_database_when_its_settings_are_emptied(folder):
     assert find_synapse_database(folder) == "postgres"
     config_files.write(path, config)
     assert json.loads(path.read_text()) == config
+
+
+def test_a_lost_configuration_is_only_a_warning(folder, capsys):
+    write(folder / "corral.toml", "demo = true")
+    stores.record_stores(folder)
+    write(folder / "corral.toml", "")
+    stores.check_stores(folder)
+    assert "corral.toml is empty; the agents" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("state", ["running", "blocked"])
+async def test_a_blocked_agent_is_named_with_its_ledger(tmp_path, monkeypatch, state):
+    monkeypatch.setattr(daemon_faults, "ask", lambda *_: {"sources": [{"state": state}]})
+    socket = tmp_path / "run/scout/control.sock"
+    problem = await daemon_faults.explain_blocked("scout", socket, tmp_path)
+    assert (f"{tmp_path}/state/scout/ledger.db was lost" in problem) == (state == "blocked")
