@@ -17,7 +17,7 @@ from corral.cowboy.runner.outcome import FOLDER_MISSING, End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 from corral.cowboy.runner.supervision.launcher import Launched, Launcher
-from corral.cowboy.runner.supervision.store import RecordPhase, RunRecord
+from corral.cowboy.runner.supervision.store import RecordPhase
 from corral.cowboy.shapes import as_object
 from corral.cowboy.vendors.default import Vendor
 from corral.cowboy.vendors.registry import VENDORS, find_vendor
@@ -33,7 +33,6 @@ class Connection:
 
     def __init__(self, agent: str, plan: AcpPlan, workplace: Workplace, launcher: Launcher) -> None:
         self.process: AgentProcess | None = None
-        self.record: RunRecord | None = None
         self.exit = End()
         self.hello: dict[str, Any] = {}  # the response to `initialize`
         self.vendor = Vendor()
@@ -170,6 +169,4 @@ class Connection:
         if self._launcher.sandbox is not None:
             self._sandbox_files = self._launcher.sandbox.identify_files()
         with workplace.share_new_files():
-            launched = self._launcher.launch(record, plan.command, environment, cwd, grant)
-        self.record = launched.record
-        return launched
+            return self._launcher.launch(record, plan.command, environment, cwd, grant)

@@ -20,7 +20,6 @@ from corral.cowboy.runner.acp.connection import Connection
 from corral.cowboy.runner.acp.content import explain_unheard_audio, is_slash_command
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.output import late_output
-from corral.cowboy.runner.acp.output.background import Background
 from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.output.work_log import WorkLog
 from corral.cowboy.runner.acp.process import AgentProcess
@@ -28,7 +27,6 @@ from corral.cowboy.runner.acp.prompt import Prompt, State
 from corral.cowboy.runner.acp.questions.approvals import Permission
 from corral.cowboy.runner.acp.questions.forms import Form
 from corral.cowboy.runner.acp.questions.open_questions import Question, Questions, is_async
-from corral.cowboy.runner.acp.request_processes import RequestProcesses
 from corral.cowboy.runner.acp.session.command_handlers import run_calls
 from corral.cowboy.runner.acp.session.live_session import Session
 from corral.cowboy.runner.acp.session.plan_modes import PlanModes
@@ -36,6 +34,7 @@ from corral.cowboy.runner.acp.shared_commands import CommandGuard
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
+from corral.cowboy.runner.acp.work.account import WorkAccount
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
@@ -87,8 +86,11 @@ class Conversation:
         self.work = WorkLog(self.secrets, self.workplace.directory)
         self.schedules = ScheduleTool(channel, is_sandboxed=self.connection.is_sandboxed)
         spool = spool or Spool(agent, "", channel.directory.parent)
-        self.late = late_output.LateOutput(plan, spool, self._new_transcript, self.take_cost_micros)
-        self.processes = RequestProcesses()
+        self.account = WorkAccount()
+        self.processes = self.account.processes
+        self.late = late_output.LateOutput(
+            plan, spool, self._new_transcript, self.take_cost_micros, self.account
+        )
         self._failures = 0  # of consecutive prompts
         self._no_tools_until_s = 0.0
         self._interruption: asyncio.Task[None] | None = None
@@ -539,9 +541,8 @@ class Conversation:
 
     def _watch_background(self, request: PrepareRequest) -> None:
         """Before the first prompt, record the agent's own processes. Later ones may be commands."""
-        record = self.connection.record
-        if self._plan.late_output and record is not None and not self.late.enabled:
-            self.late.start(Background(record), self.connection.vendor.name, request)
+        if self._plan.late_output and not self.late.enabled:
+            self.late.start(None, self.connection.vendor.name, request)
         if self.agent_process is not None and not self.processes.is_attached:
             self.processes.attach(self.agent_process.list_processes)
 

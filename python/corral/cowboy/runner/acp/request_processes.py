@@ -4,11 +4,11 @@ ACP does not require an agent to end its commands at `session/cancel`, and Codex
 """
 
 import contextlib
+import os
 from collections.abc import Callable, Iterator, Mapping
 
 from corral.core import logs
 from corral.core.wire import leftovers
-from corral.cowboy.runner.acp.output.background import is_in_server
 from corral.cowboy.runner.supervision import processes, termination
 from corral.cowboy.runner.supervision.processes import Key, Process, list_ancestors
 
@@ -56,9 +56,13 @@ class RequestProcesses:
         if self._earlier is None:  # the answer to an async form continues its request
             self._earlier = {process.key for process in self._list_processes()}
 
+    def read_commands(self) -> Table:
+        """Return the commands of all requests. Raises `OSError`."""
+        return {process.pid: process for process in self._list_commands(self._read_table())}
+
     def has_commands(self) -> bool:
         with contextlib.suppress(OSError):
-            return bool(self._list_commands(self._read_table()))
+            return bool(self.read_commands())
         return False
 
     @contextlib.contextmanager
@@ -171,3 +175,28 @@ class RequestProcesses:
         command_sessions = {command.session for command in earlier}
         agent_sessions = {other.session for other in table.values() if other.key in self._own}
         return process.session in command_sessions - agent_sessions
+
+
+def is_in_server(process: Process, table: Table, own: set[Key]) -> bool:
+    """Agents start MCP and language servers on demand, and talk to them over two pipes.
+
+    Their shell tools give a command a session of its own, or no input.
+    """
+    for _ in table:  # the table is no atomic snapshot, so it may contain a cycle
+        parent = table.get(process.ppid)
+        if parent is None:
+            return False
+        if parent.key in own:
+            stdin, stdout = _read_stdio(process.pid)
+            piped = all(name.startswith(("pipe:", "socket:")) for name in (stdin, stdout))
+            inherited = stdin == _read_stdio(parent.pid)[0]
+            return piped and not inherited and process.session == parent.session
+        process = parent
+    return False
+
+
+def _read_stdio(pid: int) -> tuple[str, str]:
+    try:
+        return os.readlink(f"/proc/{pid}/fd/0"), os.readlink(f"/proc/{pid}/fd/1")  # noqa: PTH115
+    except OSError:
+        return "", ""

@@ -65,6 +65,11 @@ def read(pid: int) -> Process | None:
     return None if stat is None else _from_stat(stat)
 
 
+def is_alive(key: Key) -> bool:
+    process = read(key[0])
+    return process is not None and process.alive and process.key == key  # pids are reused
+
+
 def _from_stat(stat: procfs.Stat) -> Process:
     return Process(
         stat.pid,

@@ -6,7 +6,6 @@ its vendor has a mark for that.
 
 import asyncio
 import contextlib
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -15,12 +14,14 @@ from typing import Any
 from corral.core.clock import mono_s
 from corral.cowboy.late import RateLimit, Route
 from corral.cowboy.quiet import QUIET_REPLY
-from corral.cowboy.runner.acp.output.background import Background, ProcessKey
+from corral.cowboy.runner.acp.output.background import Background
 from corral.cowboy.runner.acp.output.transcript import Transcript
+from corral.cowboy.runner.acp.work.account import WorkAccount
 from corral.cowboy.runner.outcome import notice, with_attachments
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import Late, PrepareRequest, RunOutcome, RunResult
 from corral.cowboy.runner.spool import Spool
+from corral.cowboy.runner.supervision.processes import Key
 from corral.cowboy.vendors.default import Mark
 from corral.cowboy.vendors.registry import find_vendor, has_mark
 
@@ -50,26 +51,26 @@ class LateOutput:
         spool: Spool,
         new_transcript: Callable[[], Transcript],
         take_cost_micros: Callable[[], int],
+        account: WorkAccount | None = None,
     ) -> None:
+        self._account = account or WorkAccount()
         self._take_cost_micros = take_cost_micros
         self._plan = plan
         self._spool = spool
         self._new_transcript = new_transcript
         self.transcript = new_transcript()
         self.turn_ended_s = 0.0
-        self._background: Background | None = None
+        self._is_enabled = False
         self._marks_end = False
         self._route = Route()
         self._after_turn = ""
         self._after_attempt = 0
         self.starter: bytes | None = None  # whose request started the work, as far as is known
         self._prompter: bytes | None = None
-        self._older: set[ProcessKey] | None = None  # None: there was no work before the prompt
+        self._older: set[Key] | None = None  # None: there was no work before the prompt
         self._rate = RateLimit(plan.late_per_hour_max)
         self._reserved: Path | None = None
         self._began_s: float | None = None  # of the message in progress
-        self._commands_until_s = 0.0  # infinite while commands run, and then the end of the grace
-        self._open_tools: set[str] = set()
         self._ignores_updates = False
         self._timer: asyncio.TimerHandle | None = None
         self._silent = asyncio.Event()
@@ -77,24 +78,25 @@ class LateOutput:
 
     @property
     def enabled(self) -> bool:
-        return self._background is not None
+        return self._is_enabled
 
     @property
     def working(self) -> bool:
         """Whether the agent is writing, or has tools or commands running, as of the last scan."""
-        waits = bool(self._open_tools) or mono_s() < self._commands_until_s
-        return self.enabled and (waits or self._began_s is not None)
+        return self.enabled and (self._account.is_working or self._began_s is not None)
 
     @property
     def may_change_files(self) -> bool:
         """Like `working`, without the time that the agent gets to react to a command's end."""
-        has_commands = self._commands_until_s == math.inf
-        is_busy = has_commands or bool(self._open_tools) or self._began_s is not None
-        return self.enabled and is_busy
+        return self.enabled and (self._account.may_change_files or self._began_s is not None)
 
-    def start(self, background: Background, agent_name: str, request: PrepareRequest) -> None:
+    def start(
+        self, background: Background | None, agent_name: str, request: PrepareRequest
+    ) -> None:
         """Call it before the first prompt. Earlier output is the replay of a loaded session."""
-        self._background = background
+        if background is not None:  # release 0.3's callers have no account
+            self._account.processes = background.processes
+        self._is_enabled = True
         self._marks_end = find_vendor(agent_name).marks_own_cycles
         self.starter = request.sender
         self.follow(request)
@@ -110,24 +112,23 @@ class LateOutput:
     def begin_prompt(self, sender: bytes | None) -> None:
         self._prompter = sender
         self._older = None
-        if self._background is not None and self.working:
-            self._older = self._background.leaders
+        if self.working:
+            self._older = self._account.leaders
         else:
             self.starter = sender
 
     def end_prompt(self, transcript: Transcript) -> None:
         """Take over from a prompt. The agent has had the chance to report on earlier work."""
         self.transcript.adopt_tool_calls(transcript)
-        self._open_tools.clear()
-        self._scan(0.0)
+        self._account.end_prompt()
         self._update_reservation()
         # Older work stays its starter's, unless this prompt has left a command of its own.
-        if self._background and self._older is not None and self._background.leaders - self._older:
+        if self._older is not None and self._account.leaders - self._older:
             self.starter = self._prompter
 
     def review(self) -> None:
         """Look for background commands. Call it only between turns."""
-        self._scan(REPORT_GRACE_S)
+        self._account.scan(REPORT_GRACE_S)
         self._update_reservation()
 
     def ignore_updates(self) -> None:
@@ -140,11 +141,7 @@ class LateOutput:
             return
         self.transcript.update(update)
         kind = update.get("sessionUpdate")
-        tool = str(update.get("toolCallId"))
-        if update.get("status") in ("completed", "failed"):
-            self._open_tools.discard(tool)
-        elif kind == "tool_call":
-            self._open_tools.add(tool)
+        self._account.update_own_call(update)
         if kind != "tool_call_update" and not has_mark(update, Mark.SUBAGENT):
             self._silent.clear()
         self.touch()
@@ -177,7 +174,7 @@ class LateOutput:
         self.transcript = self._new_transcript()
         self._began_s = None
         self.transcript.adopt_tool_calls(finished)
-        self._scan(0.0 if finished.has_answer else REPORT_GRACE_S)
+        self._account.scan(0.0 if finished.has_answer else REPORT_GRACE_S)
         self.post_transcript(finished)
         self._update_reservation()
 
@@ -212,19 +209,20 @@ class LateOutput:
 
     def would_interrupt(self, *, exited: bool) -> bool:
         """Whether the agent's end loses work. If it has exited, its commands were killed too."""
-        if self._background is None or not self.working:
+        account = self._account
+        if not self.working:
             return False
-        if self._open_tools or (self._marks_end and not self._silent.is_set()):
+        if account.has_own_calls or (self._marks_end and not self._silent.is_set()):
             return True
-        if mono_s() >= self._commands_until_s:
+        if not account.is_working:
             return False
-        return exited or self._background.is_running() or not self.transcript.has_answer
+        return exited or account.processes.has_commands() or not self.transcript.has_answer
 
     def close(self, stopped_because: str = "") -> None:
         """Post what is left and, given a reason, the notice that work was stopped."""
         if not self.enabled:
             return
-        self._background = None
+        self._is_enabled = False
         reserved = None
         if stopped_because:
             reserved = self._reserved
@@ -233,13 +231,6 @@ class LateOutput:
         self._update_reservation()
         if stopped_because:
             self._spool.add(self._build_notice(stopped_because), reserved)
-
-    def _scan(self, grace_s: float) -> None:
-        """Look for commands. Once none is left, count them as running for `grace_s` at most."""
-        if self._background is not None and self._background.scan():
-            self._commands_until_s = math.inf
-        else:
-            self._commands_until_s = min(self._commands_until_s, mono_s() + grace_s)
 
     def _update_reservation(self) -> None:
         if self.working and self._reserved is None:
