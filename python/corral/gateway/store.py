@@ -115,6 +115,9 @@ def send(
     chat = domain.scope_chat(caller.client, message.chat)
     if chat.lineage:
         chat = replace(chat, lineage=_find_channel(conn, caller, chat.lineage))
+    if chat.conversations:
+        channels = tuple(_find_channel(conn, caller, context) for context in chat.conversations)
+        chat = replace(chat, conversations=channels)
     values = key | {
         "task": row["id"],
         "role": "user",

@@ -10,6 +10,7 @@ from typing import Final
 from corral.core.wire.status_facts import RESET_MAX_MS, read_number
 
 PLACE_MAX_CHARS: Final = 256
+CONVERSATIONS_MAX: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,7 @@ class Chat:
     steer: bool = False  # the message is for its sender's running turn; see `steering`
     time_zone: str = ""  # an IANA name, for the date
     start_by_ms: int = 0  # set for an automatic continuation: the Unix time at which it expires
+    conversations: tuple[str, ...] = ()  # those that a query is about, named as `lineage` is
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -51,8 +53,13 @@ def from_json(value: object) -> Chat:
         lineage=_read_id(value.get("lineage")),
         time_zone=_read_id(value.get("time_zone")),
         start_by_ms=read_number(value.get("start_by_ms"), RESET_MAX_MS),
+        conversations=_read_ids(value.get("conversations")),
         **flags,
     )
+
+
+def _read_ids(value: object) -> tuple[str, ...]:
+    return tuple(map(_read_id, value[:CONVERSATIONS_MAX])) if isinstance(value, list) else ()
 
 
 def _read_id(value: object) -> str:

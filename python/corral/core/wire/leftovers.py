@@ -11,9 +11,12 @@ EARLIER_RUN: Final = "Commands from earlier requests are still running."
 EARLIER_ENDED: Final = "Commands from earlier requests were ended too."
 # The agent's own helpers, such as a `git status`, look like commands too.
 KEPT: Final = "Commands that the agent has started may still be running."
+EARLIER_WORK: Final = "Background work from earlier requests goes on."
+STOP_AGAIN: Final = "A further `!stop` ends your background work."
 TOO_LATE: Final = "The agent had already finished, so nothing was stopped."
 
-_SENTENCE: Final = "|".join(map(re.escape, (MAY_RUN, EARLIER_RUN, EARLIER_ENDED, KEPT, TOO_LATE)))
+_SENTENCES: Final = (MAY_RUN, EARLIER_RUN, EARLIER_ENDED, KEPT, EARLIER_WORK, STOP_AGAIN, TOO_LATE)
+_SENTENCE: Final = "|".join(map(re.escape, _SENTENCES))
 _PARAGRAPH: Final = re.compile(f"(?:(?:{_SENTENCE}) ?)+")
 
 

@@ -141,9 +141,13 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
                 strings += pair
     if turn.wants_reports and turn.outcome is Outcome.CANCELLED:
         strings += (waits.STARTS_FIELD, str(turn.starts))
-    elif turn.wants_reports and turn.slot is not Slot.REPLY:
+    elif (turn.wants_reports and turn.slot is not Slot.REPLY) or _is_late_failure(turn):
         strings += (FACTS_FIELD, StatusFacts(_describe_failure(turn)).encode())
     return strings
+
+
+def _is_late_failure(turn: Turn) -> bool:
+    return turn.late and turn.outcome is Outcome.AGENT_ERROR
 
 
 def _describe_failure(turn: Turn) -> Failure:

@@ -25,6 +25,7 @@ _SESSION_RECORDS = (
     "files",
     "unanswered",
     "interrupted",
+    "work",
     "start",
     "refusal",
 )

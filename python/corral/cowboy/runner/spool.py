@@ -71,9 +71,9 @@ class Spool:
         self._last_ms = max(wall_ms(), self._last_ms + 1)
         return late.turn_id(self._agent, self._source, self._last_ms, secrets.randbits(48))
 
-    def reserve(self, notice: Late) -> Path:
+    def reserve(self, notice: Late, earlier: Path | None = None) -> Path:
         """Store a notice that is sent only if this runner dies before `add` or `discard`."""
-        path = self._new_path()
+        path = earlier or self._new_path()
         _write(path, notice)
         crashpoint(RESERVED)
         return path

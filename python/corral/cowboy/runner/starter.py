@@ -13,6 +13,7 @@ from corral.core.chat.commands import DIFF, HANDOFF, TAKEBACK
 from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
 from corral.core.wire.steering import STEER_ID
+from corral.core.wire.work import decode_query
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
@@ -221,6 +222,9 @@ class Starter:
         if refusal := self._refuse_continuation(request):
             self._store.save(record)
             return Started(_reply_at_once(refusal.encode(), on_over), record)
+        if run := self._start_work_query(request, on_over):
+            self._store.save(record)
+            return Started(run, record)
         if desk and (reason := desk.admit(request)):
             raise RefusedError(reason)
         try:
@@ -300,6 +304,17 @@ class Starter:
 
             return HandoffRun(desk, request, on_over)
         return _reply_at_once(NO_HANDOFF, on_over)
+
+    def _start_work_query(
+        self, request: PrepareRequest, on_over: Callable[[], None]
+    ) -> "Run | None":
+        pool = self._pools.get(request.source)
+        query = decode_query(request.prompt) if request.approval == STEER_ID else None
+        if pool is None or query is None or not request.origin.conversations:
+            return None
+        from corral.cowboy.runner.acp.work.work_run import WorkRun
+
+        return WorkRun(pool, request, query, on_over)
 
     def _refuse_continuation(self, request: PrepareRequest) -> str | None:
         """Return the reply to an automatic continuation that must not run, or None."""

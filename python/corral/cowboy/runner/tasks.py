@@ -9,6 +9,6 @@ def report_errors(task: asyncio.Task[None]) -> asyncio.Task[None]:
     return task
 
 
-def _check(task: asyncio.Task[None]) -> None:
+def _check(task: asyncio.Task[Any]) -> None:
     if not task.cancelled():
         task.result()

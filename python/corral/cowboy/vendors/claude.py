@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from corral.cowboy.shapes import as_list, as_object, read_text
-from corral.cowboy.vendors import claude_branches
+from corral.cowboy.vendors import claude_branches, claude_work
 from corral.cowboy.vendors.default import Failure, Freedom, HomePath, Mark, SharedCommand, Vendor
 from corral.cowboy.vendors.session_files import (
     SESSION_ID,
@@ -19,6 +19,7 @@ from corral.cowboy.vendors.session_files import (
     read_entries,
     read_prompt,
 )
+from corral.cowboy.vendors.work_signs import Sign, Turn
 
 NAME: Final = "@agentclientprotocol/claude-agent-acp"
 SHARED_RULES: Final = ".claude/settings.json"
@@ -50,6 +51,8 @@ class Claude(Vendor):
     login_arguments = ("--cli", "auth", "login")
     login_step = "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`"
     omits_command_input = True
+    program_argument = "--input-format"
+    commands_outlive_program = True
     shared_commands = (
         SharedCommand(
             "/plugins?|/marketplace",
@@ -97,7 +100,9 @@ class Claude(Vendor):
         super().__init__(name, version)
         self.marks_own_cycles = name == NAME
         self.reports_cost_after_cancel = name == NAME
-        self.keeps_interrupted_calls = self.version is not None and self.version >= (0, 117)
+        self.has_goals = name == NAME
+        self._is_recent = self.version is not None and self.version >= (0, 117)
+        self.keeps_interrupted_calls = self._is_recent
         if self.version and name.endswith(f"/{self.program}"):
             if self.version <= (0, 52):
                 self.resets_cost = True
@@ -106,6 +111,30 @@ class Claude(Vendor):
 
     def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
         return self.name == NAME  # the request may come from background work
+
+    def describe_session(self) -> dict[str, object]:
+        if self.name != NAME:
+            return {}
+        extension: dict[str, object] = {"emitRawSDKMessages": claude_work.WANTED_MESSAGES}
+        if self._is_recent:  # an older adapter would drop CLAUDE_MODEL_CONFIG for these
+            extension["options"] = {"settings": claude_work.SETTINGS}
+        return {"_meta": {"claudeCode": extension}}
+
+    def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
+        if method != claude_work.SDK_MESSAGE:
+            return []
+        return claude_work.read_sdk_message(as_object(params.get("message")))
+
+    def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
+        if "cost" in update and self._is_recent:  # only a timer's turn ends without an origin
+            return [] if "_claude/origin" in as_object(update.get("_meta")) else [Turn.WAS_TIMED]
+        return claude_work.read_tool_response(update)
+
+    def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
+        return "Claude Agent process exited" in text
+
+    def disable_timers(self, environment: dict[bytes, bytes]) -> None:
+        environment[claude_work.TIMER_SWITCH] = b"1"
 
     def find_default_mode(self, environment: Mapping[str, str]) -> str:
         return "auto"

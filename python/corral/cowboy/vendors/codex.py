@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from corral.cowboy.shapes import as_list, as_object, list_diffs, list_locations, read_text
+from corral.cowboy.vendors import codex_work
 from corral.cowboy.vendors.codex_calls import find_arguments
 from corral.cowboy.vendors.default import (
     AsyncForm,
@@ -31,11 +32,13 @@ from corral.cowboy.vendors.session_files import (
     read_entries,
     read_prompt,
 )
+from corral.cowboy.vendors.work_signs import Sign, TurnFailed
 
 NAME: Final = "@agentclientprotocol/codex-acp"
 _HOME: Final = ("CODEX_HOME", ".codex")
 _ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
 _QUOTA_CODE: Final = "-32003 "  # since adapter 2.14, which sends no `codexErrorInfo` with it
+_EXIT_CODE: Final = "1001 "
 _DIFF_MAX_BYTES: Final = 1024 * 1024  # the adapter leaves out a larger one
 _OUTSIDE_SANDBOX: Final = "It runs outside Codex's sandbox."
 _MAYBE_OUTSIDE_SANDBOX: Final = "It may run outside Codex's sandbox."
@@ -129,11 +132,23 @@ class Codex(Vendor):
         "agent-full-access": Freedom.FULL,
         "full-access": Freedom.FULL,  # likewise
     }
+    program_argument = "app-server"
     _has_failed = False
 
     def __init__(self, name: str = "", version: str = "") -> None:
         super().__init__(name, version)
         self.keeps_interrupted_calls = self.version is not None and self.version >= (2, 13)
+        self.has_goals = name == NAME
+        self.pursues_goals_alone = name == NAME
+
+    def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
+        is_text = update.get("sessionUpdate") == "agent_message_chunk"
+        if is_text and self._has_failed and (error := self.find_hidden_error(update)):
+            return [TurnFailed(error)]
+        return codex_work.read_update(update)
+
+    def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
+        return text.startswith(_EXIT_CODE) and "restartable" in data
 
     def begin_prompt(self) -> None:
         self._has_failed = False

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 from corral.cowboy.vendors.session_files import SessionFile, Visit
+from corral.cowboy.vendors.work_signs import Sign
 
 
 class HomePath(NamedTuple):
@@ -140,6 +141,29 @@ class Vendor:
         """Return the mode of a new session without the agent's own settings, if it is known."""
         return ""
 
+    # The work that an agent does outside its prompts.
+
+    program_argument = ""  # in the command line of the program that the adapter talks to
+    commands_outlive_program = False
+    has_goals = False  # it has `/goal`, and its adapter `_session/goal`
+    pursues_goals_alone = False  # by starting turns, also after a session is restored
+
+    def describe_session(self) -> dict[str, object]:
+        """Return further parameters for every request that opens a session."""
+        return {}
+
+    def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
+        """Return what a notification other than `session/update` says about the agent's work."""
+        return []
+
+    def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
+        """Return what a `session/update` says about the agent's work."""
+        return []
+
+    def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
+        """Whether an error says that the program behind the adapter has exited."""
+        return False
+
     # Only a vendor with a `session_root` can hand a session between its terminal and a chat.
 
     session_root: HomePath | None = None
@@ -217,6 +241,9 @@ class Vendor:
 
     def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
         """Turn the notes that all conversations share on or off."""
+
+    def disable_timers(self, environment: dict[bytes, bytes]) -> None:
+        """Keep a new process from firing timers, including those that its session has stored."""
 
     def find_login_conflict(self, method: str, environment: Mapping[str, str]) -> str:
         """Return why this login method must not be used, or nothing."""

@@ -12,6 +12,7 @@ from corral.cowboy.runner.acp import errors
 from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
 from corral.cowboy.runner.acp.process import AgentProcess
 from corral.cowboy.runner.acp.rpc import RequestError, RequestHandler, RpcPeer
+from corral.cowboy.runner.acp.work.program import Program
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.outcome import FOLDER_MISSING, End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
@@ -21,11 +22,13 @@ from corral.cowboy.runner.supervision.store import RecordPhase
 from corral.cowboy.shapes import as_object
 from corral.cowboy.vendors.default import Vendor
 from corral.cowboy.vendors.registry import VENDORS, find_vendor
+from corral.cowboy.vendors.work_signs import Sign
 
 ACP_VERSION = 1
 AUTH_REQUIRED = -32000
 RESOURCE_NOT_FOUND = -32002
 STEERING_TIMEOUT_S = 5.0
+GOAL_TIMEOUT_S = 3.0
 
 
 class Connection:
@@ -33,6 +36,10 @@ class Connection:
 
     def __init__(self, agent: str, plan: AcpPlan, workplace: Workplace, launcher: Launcher) -> None:
         self.process: AgentProcess | None = None
+        self.program = Program()
+        self.has_outlived_program = False  # so the runner has killed the adapter too
+        self.has_timers = plan.late_output  # otherwise nobody would see their turns
+        self.is_ending_goal = False
         self.exit = End()
         self.hello: dict[str, Any] = {}  # the response to `initialize`
         self.vendor = Vendor()
@@ -51,6 +58,16 @@ class Connection:
     @property
     def has_exited(self) -> bool:
         return self.process is not None and self.process.exited.is_set()
+
+    def has_died(self) -> bool:
+        """Whether the adapter has exited, or the program behind it."""
+        return self.has_exited or self.has_outlived_program or self.program.check()
+
+    def kill_adapter(self) -> None:
+        """After its program's death, end the rest as the adapter's own death would."""
+        if self.process is not None and not self.has_exited:
+            self.has_outlived_program = True
+            self.process.kill()
 
     def has_outdated_sandbox(self) -> bool:
         """Whether a new process would get other sandbox rules or nameservers."""
@@ -72,6 +89,7 @@ class Connection:
         on_request: RequestHandler,
         on_update: Callable[[object, dict[str, Any]], None],
         on_exit: Callable[[], None],
+        on_signs: Callable[[object, list[Sign]], None],
     ) -> None:
         """Start and initialise the agent. `on_update` gets a session's id and its update."""
 
@@ -79,6 +97,8 @@ class Connection:
             match method, params:
                 case "session/update", {"sessionId": session_id, "update": dict(update)}:
                     on_update(session_id, update)
+                case _, {"sessionId": session_id, **rest}:
+                    on_signs(session_id, self.vendor.translate_notification(method, rest))
 
         self.process = AgentProcess(self._launch(request), self._launcher.store, on_exit)
         writer, reader = await self.process.start()
@@ -107,6 +127,9 @@ class Connection:
                 raise LoginRequiredError(outcome, cause, diagnosis) from error
             error_type = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
             text = f"{error.code} {error} {error.data or ''}"
+            if self.vendor.is_program_lost(text, as_object(error.data)) or self.has_died():
+                self.kill_adapter()
+                raise ConnectionError from error
             cause = self.describe_error(method, text, error.data)
             raise error_type(outcome, cause, diagnosis) from error
 
@@ -133,6 +156,26 @@ class Connection:
             case "promptRequired":
                 return False
         return None
+
+    async def end_goal(self, session_id: str, action: str = "clear") -> bool:
+        """Clear or pause the session's goal, even while closing. Return whether the agent did."""
+        if self._rpc is None or not self.vendor.has_goals or self.has_died():
+            return False
+        self.is_ending_goal = True
+        try:
+            async with asyncio.timeout(GOAL_TIMEOUT_S):
+                params = {"sessionId": session_id, "action": action}
+                await self._rpc.send_request("_session/goal", params)
+        except (RequestError, OSError):  # includes the timeout
+            return False
+        finally:
+            self.is_ending_goal = False
+        return True
+
+    async def pause_restored_goal(self, session_id: str) -> None:
+        """The goal ended with its process, and the chat was told so. The agent would revive it."""
+        if self.vendor.pursues_goals_alone and await self.end_goal(session_id, "pause"):
+            await self.notify("session/cancel", sessionId=session_id)
 
     def describe_error(self, method: str, text: str, data: object = None) -> str:
         return self.signs.describe(text, data, self.vendor.name) or errors.describe_failure(method)
@@ -162,6 +205,8 @@ class Connection:
         environment |= workplace.list_variables()
         for vendor in VENDORS:
             vendor.prepare_launch(plan.command, environment, workplace.channel.directory.parent)
+            if not self.has_timers:
+                vendor.disable_timers(environment)
             if plan.shared_memory is not None:
                 vendor.configure_memory(environment, shared=plan.shared_memory)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)

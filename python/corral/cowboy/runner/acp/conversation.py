@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.chat.commands import NOT_RUN
-from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
 from corral.core.wire import leftovers
+from corral.core.wire.work import WorkKind
 from corral.cowboy.quiet import QUIET_REPLY
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import crashpoints, errors
@@ -21,7 +21,6 @@ from corral.cowboy.runner.acp.content import explain_unheard_audio, is_slash_com
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.output import late_output
 from corral.cowboy.runner.acp.output.transcript import Transcript
-from corral.cowboy.runner.acp.output.work_log import WorkLog
 from corral.cowboy.runner.acp.process import AgentProcess
 from corral.cowboy.runner.acp.prompt import Prompt, State
 from corral.cowboy.runner.acp.questions.approvals import Permission
@@ -35,6 +34,10 @@ from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
 from corral.cowboy.runner.acp.work.account import WorkAccount
+from corral.cowboy.runner.acp.work.items import Item
+from corral.cowboy.runner.acp.work.reactions import Reactions
+from corral.cowboy.runner.acp.work.record import WorkRecord
+from corral.cowboy.runner.acp.work.stopper import Stopper
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
@@ -44,13 +47,14 @@ from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.tasks import report_errors
 from corral.cowboy.vendors.default import Mark
 from corral.cowboy.vendors.registry import has_mark
+from corral.cowboy.vendors.work_signs import Sign, read_goal_command
 
 CANCEL_GRACE_S = 3.0
-REACTION_MAX_S = 60.0  # for an agent to react by itself to the end of a background command
 COST_DELAY_MAX_S = 1.0  # for an agent that reports a cancelled prompt's cost after its response
 DENIAL_SETTLE_S = 0.1  # for the agent to read a denial before the cancel that follows it
 STEERING_RECORD = "steering"
 CORRECTION_LOST = "The work was interrupted, so your correction may not have reached the agent."
+GOAL_REFUSED = "The goal ends here, because this agent's source has no `late_output`."
 
 
 class Conversation:
@@ -83,16 +87,26 @@ class Conversation:
         self.current = Prompt(self._new_transcript(), state=State.ENDED)
         self.questions = Questions(plan, self._announce_request)
         self._plan_modes = PlanModes(self.session.settings, self._add_note)
-        self.work = WorkLog(self.secrets, self.workplace.directory)
+        self.record = WorkRecord(channel)
+        self.account = WorkAccount(
+            self.secrets,
+            self.directory,
+            self.has_died,
+            lambda: self.record.store(self.account.items),
+        )
+        self.work = self.account.log
+        self.processes = self.account.processes
         self.schedules = ScheduleTool(channel, is_sandboxed=self.connection.is_sandboxed)
         spool = spool or Spool(agent, "", channel.directory.parent)
-        self.account = WorkAccount()
-        self.processes = self.account.processes
         self.late = late_output.LateOutput(
             plan, spool, self._new_transcript, self.take_cost_micros, self.account
         )
+        self.stopper = Stopper(self.connection, self.session, self.account)
+        self._reactions = Reactions(self.connection, self.account, self.late, self.workplace)
+        self.channel_name: bytes | None = None  # as its producer knows it
+        self.is_remnant = False  # its program was ended, and only commands remain
+        self._is_stop_wanted = False  # so its end needs no notice
         self._failures = 0  # of consecutive prompts
-        self._no_tools_until_s = 0.0
         self._interruption: asyncio.Task[None] | None = None
         self.changed = asyncio.Event()
         self.closing: asyncio.Task[None] | None = None
@@ -128,6 +142,14 @@ class Conversation:
     def has_exited(self) -> bool:
         return self.connection.has_exited
 
+    def has_died(self) -> bool:
+        """Whether the agent has exited by itself, or the program behind its adapter has."""
+        if self.is_remnant:
+            return self.has_exited
+        has_died = self.connection.has_died()
+        self.processes.adopt(self.connection.program.processes)
+        return has_died
+
     @property
     def has_background_work(self) -> bool:
         return self.late.working
@@ -154,13 +176,15 @@ class Conversation:
 
     def is_outdated(self) -> bool:
         """Whether a new process would get another directory or sandbox, variables or servers."""
+        if self.has_died():
+            return True
         if self.connection.directory_id != self.workplace.identify_directory():
             return True
         if self.late.working or self.current.is_uncollected:  # the rest is not worth losing work
             return False
         if self._failures or (self.processes.has_ended_server and self.connection.can_restore):
-            return not self.processes.has_commands()
-        if self.session.ends_in_terminal() and not self.processes.has_commands():
+            return not self.account.has_work()
+        if self.session.ends_in_terminal() and not self.account.has_work():
             return True
         if self.connection.has_outdated_sandbox():
             return True
@@ -168,7 +192,7 @@ class Conversation:
         return has_new_variables or self.session.lacks_available_server()
 
     def stays_after_error(self) -> bool:
-        """Whether the failed prompt leaves commands, for whose sake the agent keeps running.
+        """Whether the failed prompt leaves work, for whose sake the agent keeps running.
 
         A second failure in a row ends it, if a new process or login could be the cure.
         """
@@ -177,7 +201,7 @@ class Conversation:
             return False
         needs_login = error.detail.startswith(errors.LOGIN)
         is_model_error = errors.is_known_cause(error.detail) and not needs_login
-        return (is_model_error or self._failures == 1) and self.processes.has_commands()
+        return (is_model_error or self._failures == 1) and self.account.has_work()
 
     def take_cost_micros(self) -> int:
         return self.session.settings.take_cost_micros()
@@ -194,6 +218,7 @@ class Conversation:
     def prompt(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> None:
         """Send a prompt in the background. A new process starts only after `room` returns."""
         previous = self.current
+        self.channel_name = request.channel
         request = previous.complete_chat(request)
         self.secrets.reload()
         transcript = self._new_transcript()
@@ -216,7 +241,10 @@ class Conversation:
         """Start the agent, without a session."""
         on_exit = partial(self._on_exit, self)
         async with self._starts.take_turn():
-            await self.connection.start(request, self._respond, self._route_update, on_exit)
+            await self.connection.start(
+                request, self._respond, self._route_update, on_exit, self._route_signs
+            )
+        self.account.vendor = self.connection.vendor
 
     def record_steering(self) -> None:
         """Remember that the prompt gets a correction, which a repeat of its turn would lack."""
@@ -298,15 +326,16 @@ class Conversation:
         self.late.flush()  # a prompt may be waiting for that
         expects_cost = prompt.is_running and self.connection.vendor.reports_cost_after_cancel
         self.session.cost_reported.clear()
+        self.account.begin_stop()
+        await self.stopper.end_goal_before_cancel(prompt.asker)
         if ends_commands:
             with self.processes.suspend_parents():
                 await self._ask_agent_to_stop()
                 await self.processes.end_request()
         else:
             await self._ask_agent_to_stop()
-        if self.processes.has_ended_any and self.connection.vendor.marks_own_cycles:
-            # Its model is told that a background command has failed, and might run it again.
-            self._no_tools_until_s = mono_s() + REACTION_MAX_S
+        if self.processes.has_ended_any:
+            self.stopper.forbid_tools()
 
         if prompt.task is not None and self.processes.is_attached:
             await asyncio.wait([prompt.task], timeout=CANCEL_GRACE_S)
@@ -319,11 +348,27 @@ class Conversation:
 
         if not prompt.has_stop_reason:
             return False
-        if ends_commands and prompt.has_delegated and self.connection.can_restore:
-            # Only the agent's exit ends its subagents for certain. It stays if earlier requests'
-            # commands still run, because they would end with it.
-            return self.processes.has_commands()
+        await self.stopper.end_goal_after_cancel()
+        if ends_commands and self._may_work_inside and self.connection.can_restore:
+            # Only the agent's exit ends its subagents and timers for certain. It stays if earlier
+            # requests' work goes on, because that would end with it.
+            self._is_stop_wanted = not self._list_earlier_work()
+            return not self._is_stop_wanted
         return True
+
+    @property
+    def _may_work_inside(self) -> bool:
+        """Whether the latest request may have left work that no signal can end."""
+        inside = self.account.list_items(WorkKind.SUBAGENT, WorkKind.TIMER, WorkKind.GOAL)
+        return self.current.has_delegated or any(
+            item.origin is self.account.prompter for item in inside
+        )
+
+    def _list_earlier_work(self) -> list[Item]:
+        if self.closing is not None or not self.account.has_work():
+            return []
+        lasting = [item for item in self.account.items if item.kind is not WorkKind.TURN]
+        return [item for item in lasting if item.origin is not self.account.prompter]
 
     async def _ask_agent_to_stop(self) -> None:
         with contextlib.suppress(OSError):  # includes the timeout
@@ -332,7 +377,26 @@ class Conversation:
         self.questions.cancel_pending()
 
     def describe_leftovers(self) -> str:
-        return self.processes.describe_leftovers(has_delegated=self.current.has_delegated)
+        """After a stop, say what goes on, and how to end that too."""
+        sentences = [self.processes.describe_leftovers(has_delegated=self._may_work_inside)]
+        earlier = self._list_earlier_work()
+        if any(item.kind is not WorkKind.COMMAND for item in earlier):
+            sentences.append(leftovers.EARLIER_WORK)
+        is_askers = any(item.origin.sender == self.current.asker for item in earlier)
+        if self.current.chat.place and (is_askers or leftovers.MAY_RUN in sentences[0]):
+            sentences.append(leftovers.STOP_AGAIN)
+        return " ".join(filter(None, sentences))
+
+    def expect_stop(self) -> None:
+        """A person has asked for the end of all its work, so `close` posts no notice."""
+        self._is_stop_wanted = True
+
+    def become_remnant(self) -> None:
+        """End the agent's program, with its subagents and timers. Only its commands go on."""
+        self.record.is_open = False  # it belongs to the channel's next process
+        self.is_remnant = True
+        self.late.ignore_updates()
+        self.stopper.end_program()
 
     def close(self, stopped_because: str = "") -> asyncio.Task[None]:
         """Cancel the prompt and stop the agent. The task ends when its processes are gone.
@@ -340,9 +404,11 @@ class Conversation:
         The channel gets a notice if there is a reason, or if this interrupts background work.
         """
         if self.closing is None:
-            exited = self.has_exited
-            if not stopped_because and self.late.would_interrupt(exited=exited):
+            exited = self.has_died()
+            is_news = not (stopped_because or self._is_stop_wanted)
+            if is_news and self.late.would_interrupt(exited=exited):
                 stopped_because = "the agent exited" if exited else "the agent was shut down"
+            self.account.freeze()
             self.question = None
             self.connection.is_closing = True
             self.closing = report_errors(asyncio.create_task(self._close(stopped_because)))
@@ -401,15 +467,17 @@ class Conversation:
                 await self.cancel(ends_commands=self.current.is_running)
             task.cancel()
             await asyncio.wait([task])
-        if stopped_because and not self.has_exited and self.processes.has_commands():
-            # The agent would take their end for a result, and report on it.
+        if (stopped_because or self._is_stop_wanted) and self.account.items and not self.has_exited:
+            # The agent would take the end of its work for a result, and report on it.
             self.late.ignore_updates()
+            await self.stopper.end_all()
         await self.processes.end_commands()
         await self.connection.close()
         self.late.close(stopped_because)
         self.report_activity()
-        self.schedules.close()
-        self.workplace.uploads.remove_empty_directories()
+        if not self.is_remnant:  # the channel may have a new process by now
+            self.schedules.close()
+            self.workplace.uploads.remove_empty_directories()
 
     # ------------------------------------------------------------ requests to the agent
 
@@ -510,6 +578,10 @@ class Conversation:
 
     async def _start_agent(self, request: PrepareRequest) -> None:
         await self.workplace.enter(self.prompt_transcript)
+        for note in self.record.load():
+            self.workplace.add_note(note)
+        if self.record.are_timers_off:
+            self.connection.has_timers = False
         chat = request.origin
         if chat.place and not chat.group and self.workplace.channel.session_id() is None:
             self.session.settings.locks.lift()  # in a direct chat, `!new` was the sender's own
@@ -537,21 +609,33 @@ class Conversation:
             return "cancelled"
         prompt.expects_reply = not is_slash_command(text)
         self._begin_prompt(prompt, request)
-        return await self._exchange_prompts(prompt, request, text)
+        if self.connection.vendor.has_goals:
+            self.account.apply(read_goal_command(text.decode(errors="replace")))
+        stop_reason = await self._exchange_prompts(prompt, request, text)
+        if self.account.list_items(WorkKind.SUBAGENT) and self.has_died():
+            # An adapter that holds its response for a subagent still sends it then.
+            self.connection.kill_adapter()
+            raise ConnectionError
+        if not self.late.enabled and await self.stopper.end_unseen_goal():
+            self._add_note(GOAL_REFUSED)
+        return stop_reason
 
     def _watch_background(self, request: PrepareRequest) -> None:
         """Before the first prompt, record the agent's own processes. Later ones may be commands."""
         if self._plan.late_output and not self.late.enabled:
             self.late.start(None, self.connection.vendor.name, request)
         if self.agent_process is not None and not self.processes.is_attached:
-            self.processes.attach(self.agent_process.list_processes)
+            list_processes = self.agent_process.list_processes
+            self.processes.attach(list_processes)
+            argument = self.connection.vendor.program_argument
+            self.connection.program.attach(list_processes, argument, self.session.id)
 
     def _begin_prompt(self, prompt: Prompt, request: PrepareRequest) -> None:
         """Count the agent's output, processes and tool calls as this prompt's from now on."""
         self.late.flush()
+        self.record.is_open = True
         self.late.begin_prompt(request.sender)
-        self.processes.mark_sent()
-        self._no_tools_until_s = 0.0
+        self.stopper.allow_tools()
         may_continue = self._plan.auto_continue and self.connection.vendor.keeps_interrupted_calls
         self.work.begin_prompt(self.workplace.interruptions, may_continue=may_continue)
         if self._plan.schedule_tool:
@@ -579,10 +663,6 @@ class Conversation:
         if self.current.is_running:
             await self.connection.notify("session/cancel", sessionId=self.session.id)
 
-    async def _interrupt_own_cycle(self) -> None:
-        with contextlib.suppress(OSError):
-            await self.connection.notify("session/cancel", sessionId=self.session.id)
-
     # ------------------------------------------------------------ messages from the agent
 
     def _route_update(self, session_id: object, update: dict[str, Any]) -> None:
@@ -601,17 +681,36 @@ class Conversation:
             self.session.settings.selectors.apply(update)
         elif is_ours and kind == "usage_update":
             self.session.add_usage(update)
+            self.account.apply(self.connection.vendor.read_work(update))
             self._note_cycle_end(update)
         elif is_ours and self.current.is_running:
             self._apply_to_prompt(kind, update)
-        elif is_ours and kind == "tool_call" and mono_s() < self._no_tools_until_s:
-            self._interruption = report_errors(asyncio.create_task(self._interrupt_own_cycle()))
-        elif is_ours and self.late.enabled and late_output.is_output(update):
-            self.late.update(update)
-            self.report_activity()
-            self._on_activity(self)
+        elif is_ours and kind == "tool_call" and self.stopper.forbids_tools:
+            self._interruption = report_errors(asyncio.create_task(self.stopper.cancel_turn()))
+        elif is_ours and self.processes.is_attached and not self.stopper.is_confirming:
+            self._apply_between_prompts(update)
         elif kind.endswith(("_chunk", "tool_call")):
             self.session.replayed += 1
+
+    def _apply_between_prompts(self, update: dict[str, Any]) -> None:
+        signs = self.account.update(update, is_logged=False)
+        if self.late.enabled and late_output.is_output(update):
+            self.late.update(update)
+        elif not signs:
+            return
+        self._react(signs)
+
+    def _route_signs(self, session_id: object, signs: list[Sign]) -> None:
+        is_ours = session_id == self.session.id and self.processes.is_attached
+        if signs and is_ours and not self.stopper.is_confirming:
+            self.account.apply(signs)
+            self._react(signs)
+
+    def _react(self, signs: list[Sign]) -> None:
+        self._reactions.react(signs, self.current)
+        if self.late.enabled and not self.current.is_running:
+            self.report_activity()
+            self._on_activity(self)
 
     def _note_cycle_end(self, update: dict[str, Any]) -> None:
         """Use a `usage_update` to tell the end of the agent's own work from the prompt's."""
@@ -620,7 +719,7 @@ class Conversation:
             if "cost" in update and prompt.transcript.has_answer:  # the prompt's cycle has ended
                 prompt.own_cycle = "none"
         elif not prompt.is_running:
-            self._no_tools_until_s = 0.0
+            self.stopper.allow_tools()
             self.late.end_message()
             self._on_activity(self)
         elif prompt.own_cycle == "possible":
@@ -635,8 +734,9 @@ class Conversation:
             finished.may_be_quiet = True
             self.late.post_transcript(finished)
         prompt.apply_update(update)
-        if not self._is_interrupted:  # agents report a call that they abort as failed or completed
-            self.work.update(update)
+        # Agents report a call that they abort as failed or completed, and a lost one as failed.
+        is_lost = update.get("status") == "failed" and self.has_died()
+        self._react(self.account.update(update, is_logged=not (self._is_interrupted or is_lost)))
 
     async def _respond(self, method: str, params: object) -> object:
         responder = Responder(
@@ -664,6 +764,6 @@ class Conversation:
         # Once a cancelled prompt has ended, a request may come from background work.
         if prompt.is_cancelled and (prompt.is_running or not self.late.enabled):
             return True
-        if mono_s() < self._no_tools_until_s:
+        if self.stopper.forbids_tools:
             return True
         return prompt.follow_up is not None or self.closing is not None

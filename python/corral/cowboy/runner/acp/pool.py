@@ -1,12 +1,14 @@
 """The warm conversations of one source, bounded in number and idle time."""
 
 import asyncio
-from collections.abc import Callable
+import secrets
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 
 from corral.core import logs
 from corral.core.clock import mono_s, wall_ms
 from corral.core.wire.decisions import EXPIRED
+from corral.core.wire.work import Fate
 from corral.cowboy.runner.acp.conversation import Conversation
 from corral.cowboy.runner.acp.markdown import format_duration
 from corral.cowboy.runner.acp.output.work_log import WorkStore
@@ -22,6 +24,8 @@ from corral.cowboy.runner.acp.questions.unanswered import (
 from corral.cowboy.runner.acp.retention import Retention
 from corral.cowboy.runner.acp.session import forks
 from corral.cowboy.runner.acp.start_queue import StartQueue
+from corral.cowboy.runner.acp.work.items import Item
+from corral.cowboy.runner.acp.work.stopper import Method
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
 from corral.cowboy.runner.acp.workspaces.projects import Projects
@@ -44,6 +48,7 @@ FIRST_SCAN_S = 0.05
 SWEEP_INTERVAL_S = 3600.0
 QUESTION_SAFE_S = 600.0  # until then, no other conversation takes its process
 REPLACED = "a new conversation has taken over its clone"
+WORK_STOPPED = "its background work was stopped"
 
 _log = logs.get("cowboy.runner")
 
@@ -71,7 +76,7 @@ class Pool:
         self._open: dict[str, Conversation] = {}  # by session
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
         self._closing: set[Conversation] = set()
-        self._cancelling: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[object]] = set()
         self.is_in_terminal: Callable[[Path], bool] = lambda _: False
         self._starts = StartQueue()
         self._scope = f"{agent}.{source}"
@@ -103,6 +108,9 @@ class Pool:
 
     def find_conversation(self, session: str) -> Conversation | None:
         return self._open.get(session)
+
+    def list_open(self) -> list[Conversation]:
+        return list(self._open.values())
 
     def find_channel(self, session: str) -> Channel:
         return Channel(self._channels, session, self._scope)
@@ -206,6 +214,38 @@ class Pool:
             self._set_timer(conversation)
             if self._is_idle(conversation):
                 conversation.workplace.uploads.trim()
+            if doomed := [item for item in conversation.account.items if item.is_doomed]:
+                self._start_task(self.end_work(conversation, doomed))
+
+    async def end_work(self, conversation: Conversation, chosen: list[Item]) -> dict[Item, Fate]:
+        """End some of a conversation's background work, and spare the rest."""
+        question = conversation.question
+        is_busy = conversation not in self._unclaimed or bool(question and not question.late)
+        stopper = conversation.stopper
+        method = Method.IN_PLACE if is_busy else stopper.choose_method(chosen)
+        if method is Method.EXIT:
+            conversation.expect_stop()
+            self.end_question(conversation, WORK_STOPPED)
+            await conversation.close()
+            return dict.fromkeys(chosen, Fate.ENDED)
+        if method is Method.PROGRAM and question is None:
+            self._set_aside(conversation)
+        fates = await stopper.end_in_place(chosen, is_busy=is_busy)
+        if not conversation.current.is_running:
+            conversation.late.review()
+        self._on_activity(conversation)
+        return fates
+
+    def _set_aside(self, conversation: Conversation) -> None:
+        """Free the session for a new process, while the old one's commands go on."""
+        conversation.become_remnant()
+        session = next(key for key, other in self._open.items() if other is conversation)
+        self._open[f"{session} {secrets.token_hex(8)}"] = self._open.pop(session)
+
+    def _start_task(self, work: Coroutine[object, object, object]) -> None:
+        task = report_errors(asyncio.create_task(work))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def cancel(self, conversation: Conversation) -> None:
         """Close the open question and cancel its prompt. An agent that stops in time stays warm."""
@@ -221,10 +261,7 @@ class Pool:
             timer.cancel()
         # A question of background work belongs to no request whose commands could be ended.
         ends_commands = question is None or question.is_requests
-        cancelling = self._cancel_and_release(conversation, ends_commands=ends_commands)
-        task = report_errors(asyncio.create_task(cancelling))
-        self._cancelling.add(task)
-        task.add_done_callback(self._cancelling.discard)
+        self._start_task(self._cancel_and_release(conversation, ends_commands=ends_commands))
 
     async def _cancel_and_release(self, conversation: Conversation, *, ends_commands: bool) -> None:
         stopped = await conversation.cancel(ends_commands=ends_commands)
@@ -324,8 +361,9 @@ class Pool:
             return []
         return [
             other
-            for key, other in self._open.items()
-            if key != request.session and other.directory == location.directory
+            for other in self._open.values()
+            if other.workplace.channel.directory != channel.directory
+            and other.directory == location.directory
         ]
 
     def _is_stale_answer(self, request: PrepareRequest) -> bool:
@@ -482,7 +520,9 @@ class Pool:
         late = conversation.late
         limit_s = self.plan.background_timeout_s
         late.review()
-        if late.working and mono_s() >= late.turn_ended_s + limit_s:
+        if conversation.has_died():
+            self.retire(conversation)
+        elif late.working and mono_s() >= late.turn_ended_s + limit_s:
             after = format_duration(limit_s)
             self.retire(conversation, f"its limit is {after}; see background_timeout_s")
         else:

@@ -53,6 +53,9 @@ class AgentProcess:
         """Return the agent's live processes, with all that it has started. Raises `OSError`."""
         return [] if self.exited.is_set() else self._containment.list_processes()
 
+    def kill(self) -> None:
+        self._containment.kill()
+
     async def close(self) -> End:
         """Stop the agent, wait until all of its processes are gone, and return how it exited."""
         self._child.close("barrier")

@@ -5,7 +5,7 @@ ACP does not require an agent to end its commands at `session/cancel`, and Codex
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from corral.core import logs
 from corral.core.wire import leftovers
@@ -26,6 +26,7 @@ class RequestProcesses:
     def __init__(self) -> None:
         self.has_ended_server = False  # the agent may not work fully until it is restarted
         self._list_processes: Callable[[], list[Process]] = list
+        self.agent_sessions: set[int] = set()
         self._own: set[Key] = set()
         self._earlier: set[Key] | None = None  # None until the request is sent
         self._selected: set[Key] = set()
@@ -40,10 +41,21 @@ class RequestProcesses:
     def has_ended_any(self) -> bool:
         return bool(self._selected)
 
+    @property
+    def had_others(self) -> bool:
+        """Whether more than the agent's own processes ran when the request was sent."""
+        return not (self._earlier or set()) <= self._own
+
     def attach(self, list_processes: Callable[[], list[Process]]) -> None:
         """Call it before the first prompt: what runs then is the agent's own. Raises `OSError`."""
         self._list_processes = list_processes
-        self._own = {process.key for process in list_processes()}
+        own = list_processes()
+        self._own = {process.key for process in own}
+        self.agent_sessions = {process.session for process in own}
+
+    def adopt(self, found: Iterable[Process]) -> None:
+        """Count these as the agent's own processes too."""
+        self._own |= {process.key for process in found}
 
     def begin_request(self) -> None:
         self._earlier = None
@@ -90,9 +102,14 @@ class RequestProcesses:
         """End what the request has started."""
         await self._terminate(lambda: self._select(self._read_table()))
 
-    async def end_commands(self) -> None:
-        """End the commands of all requests."""
-        await self._terminate(lambda: self._list_commands(self._read_table()))
+    async def end_commands(self, select: Callable[[Table], list[Process]] | None = None) -> None:
+        """End the commands of all requests, or those that `select` picks from them."""
+
+        def find() -> list[Process]:
+            commands = self.read_commands()
+            return select(commands) if select else list(commands.values())
+
+        await self._terminate(find)
 
     def describe_leftovers(self, *, has_delegated: bool) -> str:
         """After a stop, say what may still run, and what else was ended. Empty if nothing."""

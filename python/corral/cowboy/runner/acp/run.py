@@ -423,6 +423,8 @@ class AcpRun(BaseRun):
         if end.start_error is not None:
             program = PurePath(self._plan.command[0]).name
             return notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
+        if connection.has_outlived_program:
+            return notice(RunOutcome.EXIT_NONZERO, "its program was killed, or has crashed")
         process = connection.process
         if process is not None and process.stdout.overflowed:
             detail = f"an ACP message of more than {MESSAGE_MAX_BYTES} bytes"

@@ -117,6 +117,13 @@ def in_exec(process: Process) -> bool:
         return False
 
 
+def read_arguments(pid: int) -> list[str]:
+    """Return the process's command line; empty if it is unreadable."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+        return _read_file(f"/proc/{pid}/cmdline").decode(errors="replace").rstrip("\0").split("\0")
+    return []
+
+
 def is_interactive_shell(pid: int) -> bool:
     """Whether the process is a shell that takes its commands from its input."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):

@@ -6,6 +6,7 @@ its vendor has a mark for that.
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -17,11 +18,11 @@ from corral.cowboy.quiet import QUIET_REPLY
 from corral.cowboy.runner.acp.output.background import Background
 from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.work.account import WorkAccount
+from corral.cowboy.runner.acp.work.items import Origin, describe_lost
 from corral.cowboy.runner.outcome import notice, with_attachments
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import Late, PrepareRequest, RunOutcome, RunResult
 from corral.cowboy.runner.spool import Spool
-from corral.cowboy.runner.supervision.processes import Key
 from corral.cowboy.vendors.default import Mark
 from corral.cowboy.vendors.registry import find_vendor, has_mark
 
@@ -30,6 +31,7 @@ LONG_QUIET_S = 15.0  # if the end will be marked, or the text may have stopped i
 MESSAGE_MAX_S = 300.0
 PROMPT_DELAY_MAX_S = 15.0  # for a message in progress to end
 REPORT_GRACE_S = 30.0  # after its last command has ended, for the agent to react
+SILENT_TURNS_MAX_S = 15.0  # the producer then hears of them, so that it can check its limits
 
 _OUTPUT_KINDS = ("agent_message_chunk", "agent_thought_chunk", "tool_call", "tool_call_update")
 
@@ -65,11 +67,12 @@ class LateOutput:
         self._route = Route()
         self._after_turn = ""
         self._after_attempt = 0
-        self.starter: bytes | None = None  # whose request started the work, as far as is known
-        self._prompter: bytes | None = None
-        self._older: set[Key] | None = None  # None: there was no work before the prompt
+        self._silent_turns = 0  # that the agent has started since the last post
+        self._posted_s = 0.0
+        self._failure = ""  # the cause of the last post, if that was a failure
         self._rate = RateLimit(plan.late_per_hour_max)
         self._reserved: Path | None = None
+        self._reserved_work = ""  # what that notice lists
         self._began_s: float | None = None  # of the message in progress
         self._ignores_updates = False
         self._timer: asyncio.TimerHandle | None = None
@@ -79,6 +82,16 @@ class LateOutput:
     @property
     def enabled(self) -> bool:
         return self._is_enabled
+
+    @property
+    def starter(self) -> bytes | None:
+        """Whose request started the work, as far as is known."""
+        return self._account.starter.sender
+
+    @property
+    def idle_s(self) -> float:
+        """The time since the last turn."""
+        return mono_s() - self.turn_ended_s
 
     @property
     def working(self) -> bool:
@@ -98,7 +111,7 @@ class LateOutput:
             self._account.processes = background.processes
         self._is_enabled = True
         self._marks_end = find_vendor(agent_name).marks_own_cycles
-        self.starter = request.sender
+        self._account.starter = Origin(request.sender)
         self.follow(request)
 
     def follow(self, request: PrepareRequest) -> None:
@@ -110,26 +123,40 @@ class LateOutput:
         self.turn_ended_s = mono_s()
 
     def begin_prompt(self, sender: bytes | None) -> None:
-        self._prompter = sender
-        self._older = None
-        if self.working:
-            self._older = self._account.leaders
-        else:
-            self.starter = sender
+        """Raises `OSError`."""
+        has_older_work = self.working
+        self._failure = ""
+        self._account.begin_prompt(sender)
+        if not has_older_work:
+            self._account.starter = self._account.prompter
 
     def end_prompt(self, transcript: Transcript) -> None:
         """Take over from a prompt. The agent has had the chance to report on earlier work."""
+        account = self._account
         self.transcript.adopt_tool_calls(transcript)
-        self._account.end_prompt()
-        self._update_reservation()
-        # Older work stays its starter's, unless this prompt has left a command of its own.
-        if self._older is not None and self._account.leaders - self._older:
-            self.starter = self._prompter
+        account.end_prompt()
+        self.update_reservation()
+        # Older work stays its starter's, unless this prompt has left work of its own.
+        if any(item.origin is account.prompter for item in account.items):
+            account.starter = account.prompter
+
+    def count_own_turn(self) -> None:
+        """Budgets and access are checked at each post, so silent turns post nothing visible."""
+        self._silent_turns += 1
+        if self._silent_turns > 1 and mono_s() >= self._posted_s + SILENT_TURNS_MAX_S:
+            self.post_nothing()
+
+    def post_failure(self, error: str, failure: RunResult) -> None:
+        """Post a notice in place of the `error` that the agent wrote. A repeat is left out."""
+        self.transcript.remove_ending(error)
+        self.flush()
+        if failure.detail != self._failure:
+            self.post(self._spool.new_id(), failure)
 
     def review(self) -> None:
         """Look for background commands. Call it only between turns."""
         self._account.scan(REPORT_GRACE_S)
-        self._update_reservation()
+        self.update_reservation()
 
     def ignore_updates(self) -> None:
         """Keep the output so far, but add nothing to it before `close`."""
@@ -141,7 +168,6 @@ class LateOutput:
             return
         self.transcript.update(update)
         kind = update.get("sessionUpdate")
-        self._account.update_own_call(update)
         if kind != "tool_call_update" and not has_mark(update, Mark.SUBAGENT):
             self._silent.clear()
         self.touch()
@@ -150,7 +176,7 @@ class LateOutput:
         """Note activity, and schedule the end of the message."""
         now_s = mono_s()
         self._began_s = self._began_s or now_s
-        self._update_reservation()
+        self.update_reservation()
         patient = self._marks_end or self.transcript.may_end_in_secret
         quiet_s = LONG_QUIET_S if patient else QUIET_S
         self._end_after(min(quiet_s, self._began_s + MESSAGE_MAX_S - now_s))
@@ -176,7 +202,7 @@ class LateOutput:
         self.transcript.adopt_tool_calls(finished)
         self._account.scan(0.0 if finished.has_answer else REPORT_GRACE_S)
         self.post_transcript(finished)
-        self._update_reservation()
+        self.update_reservation()
 
     async def wait_until_silent(self) -> None:
         """Let a message in progress end, so that it does not become part of the next reply."""
@@ -195,11 +221,17 @@ class LateOutput:
     def post_nothing(self) -> None:
         """Post the reply that a producer does not show, so that it carries the cost so far."""
         result = RunResult(RunOutcome.COMPLETED, QUIET_REPLY.encode(), "", went=True)
-        self.post(self._spool.new_id(), result)
+        self._store(self._spool.new_id(), result)
 
     def post(self, turn: str, result: RunResult) -> None:
-        """The last output of the work replaces the reserved notice."""
         self._rate.record(mono_s())
+        self._failure = result.detail
+        self._store(turn, result)
+
+    def _store(self, turn: str, result: RunResult) -> None:
+        """The last output of the work replaces the reserved notice."""
+        self._silent_turns = 0
+        self._posted_s = mono_s()
         result = replace(result, cost_micros=self._take_cost_micros())
         replaced = None
         if not self.working:
@@ -210,13 +242,14 @@ class LateOutput:
     def would_interrupt(self, *, exited: bool) -> bool:
         """Whether the agent's end loses work. If it has exited, its commands were killed too."""
         account = self._account
+        account.scan(math.inf)
         if not self.working:
             return False
         if account.has_own_calls or (self._marks_end and not self._silent.is_set()):
             return True
         if not account.is_working:
             return False
-        return exited or account.processes.has_commands() or not self.transcript.has_answer
+        return exited or bool(account.list_background()) or not self.transcript.has_answer
 
     def close(self, stopped_because: str = "") -> None:
         """Post what is left and, given a reason, the notice that work was stopped."""
@@ -228,13 +261,17 @@ class LateOutput:
             reserved = self._reserved
             self._reserved = None
         self.flush()
-        self._update_reservation()
+        self.update_reservation()
         if stopped_because:
             self._spool.add(self._build_notice(stopped_because), reserved)
 
-    def _update_reservation(self) -> None:
-        if self.working and self._reserved is None:
-            self._reserved = self._spool.reserve(self._build_notice("the runner was restarted"))
+    def update_reservation(self) -> None:
+        """Keep the notice that a kill would leave true."""
+        work = describe_lost(self._account.list_background())
+        if self.working and (self._reserved is None or work != self._reserved_work):
+            lost = self._build_notice("the runner was restarted")
+            self._reserved = self._spool.reserve(lost, self._reserved)
+            self._reserved_work = work
         elif self._reserved is not None and not self.working:
             self._spool.discard(self._reserved)
             self._reserved = None
@@ -245,7 +282,8 @@ class LateOutput:
         self._timer = asyncio.get_running_loop().call_later(delay_s, self.end_message)
 
     def _build_notice(self, reason: str) -> Late:
-        result = notice(RunOutcome.BACKGROUND_STOPPED, reason)
+        work = describe_lost(self._account.list_background())
+        result = replace(notice(RunOutcome.BACKGROUND_STOPPED, reason), work=work.encode())
         return self._build_event(self._spool.new_id(), result)
 
     def _build_event(self, turn: str, result: RunResult) -> Late:

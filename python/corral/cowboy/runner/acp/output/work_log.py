@@ -107,16 +107,20 @@ class WorkStore:
                     path.unlink()
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Call:
     facts: dict[str, str]  # see `tool_calls.summarise`
     state: str = STARTED
     approved: bool = False
     blocked: bool = False  # its permission request is open, or was not approved
+    id: str = ""
+    is_outlived: bool = False  # by work that it has started, whose end has not been reported
 
     @property
     def heading(self) -> str | None:
         """Where the call is listed. None leaves out a read-only call that needed no approval."""
+        if self.is_outlived:
+            return STARTED
         if self.approved:
             return self.state
         if self.blocked:
@@ -130,7 +134,7 @@ class Call:
         if kind not in _VERBS or not subject:
             return tool_calls.format_code(title)
         finished, unfinished = _VERBS[kind]
-        verb = finished if self.state == FINISHED else unfinished
+        verb = finished if self.heading == FINISHED else unfinished
         return verb + tool_calls.format_code(subject)
 
 
@@ -152,6 +156,8 @@ class WorkLog:
         self._keeps_mark = False  # while a turn runs undisturbed
         self._is_marked = False
         self._has_fresh_failure = False
+        self._has_other_work = False
+        self._is_urgent = False
 
     @property
     def is_settled(self) -> bool:
@@ -161,6 +167,8 @@ class WorkLog:
         failed call counts as ended only once the model has gone on.
         """
         if not self._may_continue or self._open or self._has_fresh_failure:
+            return False
+        if self._has_other_work:
             return False
         headings = {call.heading for call in self._calls}
         has_ended_call = FINISHED in headings or FAILED in headings
@@ -207,7 +215,10 @@ class WorkLog:
         self._has_fresh_failure = False
 
     def update(self, update: Mapping[str, Any]) -> None:
-        """Apply a `session/update`. A `pending` call counts as started: Claude says no more."""
+        """Apply a `session/update`, and leave it to `store`.
+
+        A `pending` call counts as started: Claude says no more.
+        """
         key = str(update.get("toolCallId"))
         kind = update.get("sessionUpdate")
         if self._has_fresh_failure and kind in _FROM_MODEL:
@@ -226,9 +237,38 @@ class WorkLog:
                 if call.state == FAILED:
                     self._has_fresh_failure = True
         has_ended = key not in self._open
-        if self._may_continue and (is_start or has_ended):  # either can change the mark
+        self._is_urgent = self._may_continue and (is_start or has_ended)  # it can change the mark
+        self._commit_soon()
+
+    def store(self) -> None:
+        """Commit the last update at once, if it matters to the mark."""
+        if self._is_urgent:
             self.commit()
-        else:
+
+    def find_call(self, call_id: str) -> Call | None:
+        return next((call for call in reversed(self._calls) if call.id == call_id), None)
+
+    def has_call(self, call: Call) -> bool:
+        return call in self._calls
+
+    def settle(self, call: Call, *, has_failed: bool = False) -> None:
+        """Record the end of the work that has outlived a call."""
+        call.is_outlived = False
+        is_reported = call not in self._open.values()
+        if has_failed:
+            call.state = FAILED
+            self._has_fresh_failure = self.has_call(call)
+        elif is_reported and call.state == STARTED:
+            call.state = FINISHED
+        call.facts.pop("background", None)
+        self._commit_soon()
+
+    def set_other_work(self, *, has_any: bool) -> None:
+        """A kill leaves the result of any background work unknown, whichever request started it."""
+        if has_any != self._has_other_work:
+            self._has_other_work = has_any
+            if has_any:
+                self._update_mark()
             self._commit_soon()
 
     def block(self, key: str, tool_call: Mapping[str, Any]) -> Call:
@@ -253,6 +293,7 @@ class WorkLog:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        self._is_urgent = False
         if self._is_marked:  # a call's start removes the mark before anything slow
             self._update_mark()
         headings = (FINISHED, FAILED, STARTED)
@@ -281,7 +322,7 @@ class WorkLog:
         facts = tool_calls.summarise(fields, self._cwd, self._secrets)
         call = self._open.get(key)
         if call is None or (may_be_new and Call(facts).describe() != call.describe()):
-            call = Call({})
+            call = Call({}, id=key)
             self._open[key] = call
             self._calls.append(call)
         if len(self._open) > CALLS_KEPT_MAX:

@@ -181,13 +181,15 @@ class Session:
             self.cost_reported.set()
 
     def _create_opener(self, servers: list[object]) -> SessionOpener:
+        params = {"cwd": str(self._workplace.directory), "mcpServers": servers}
         return SessionOpener(
             call=self._connection.call,
             channel=self._workplace.channel,
             selectors=self.settings.selectors,
-            params={"cwd": str(self._workplace.directory), "mcpServers": servers},
+            params=params | self._connection.vendor.describe_session(),
             count_replayed=lambda: self.replayed,
             is_stored=self._is_stored,
+            on_restored=self._connection.pause_restored_goal,
         )
 
     def _is_stored(self, session_id: str) -> bool:

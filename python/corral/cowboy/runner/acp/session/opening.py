@@ -41,6 +41,7 @@ class SessionOpener:
     params: Mapping[str, object]
     count_replayed: Callable[[], int]  # the updates that belonged to no prompt
     is_stored: Callable[[str], bool] = lambda _: False  # whether a session has its file
+    on_restored: Callable[[str], Awaitable[None]] | None = None
 
     async def open(
         self, hello: Mapping[str, Any], environment: Mapping[str, str]
@@ -139,6 +140,8 @@ class SessionOpener:
                     raise
                 continue
             self.selectors.apply(loaded)
+            if self.on_restored is not None:
+                await self.on_restored(stored)
             return True
         return False
 
