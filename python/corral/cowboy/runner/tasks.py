@@ -1,9 +1,12 @@
 """Report exceptions of background tasks immediately."""
 
 import asyncio
+from typing import Any, TypeVar
+
+_Result = TypeVar("_Result")
 
 
-def report_errors(task: asyncio.Task[None]) -> asyncio.Task[None]:
+def report_errors(task: asyncio.Task[_Result]) -> asyncio.Task[_Result]:
     """Pass the task's exception to the loop's handler immediately. Return the task."""
     task.add_done_callback(_check)
     return task
