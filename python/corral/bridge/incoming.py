@@ -231,6 +231,10 @@ class NoticeKind(StrEnum):
     BEHIND_QUESTION = "behind_question"  # likewise
     OFFER = "offer"  # likewise; of `corral handoff`, for its sender's direct chat
     ALERT = "alert"  # likewise; it never expires
+    # These end background work, and are posted only if there was some.
+    END_LOOPS = "end_loops"  # after NEW or GUEST
+    OVER_BUDGET = "over_budget"
+    ACCESS_LOST = "access_lost"
 
 
 RETRY_CONFIRMATIONS: Final = (NoticeKind.RETRY, NoticeKind.RETRY_PARTIAL)
@@ -257,6 +261,7 @@ class RoomNotice:
     named_jobs: tuple[str, ...] = ()  # its text is followed by a list of their messages
     refers_to: str | None = None  # the event that a bare `!now` replies to
     body: str | None = None  # its Markdown, which must not repeat anybody's text
+    any_agent: bool = False  # its message named none of the room's several agents
 
     @classmethod
     def in_reply(cls, kind: str, message: Mention) -> "RoomNotice":
@@ -271,6 +276,7 @@ class RoomNotice:
             thread_root=message.thread_root,
             context_key=message.context_key or message.room_id,
             position=message.position,
+            any_agent=message.ambiguous,
         )
 
 

@@ -193,6 +193,11 @@ class Card:
     missing_commands: tuple[str, ...] = field(default=(), compare=False)
 
     @property
+    def has_background_work(self) -> bool:
+        """Whether it may work outside its requests, and can be asked about that."""
+        return self.steering and self.agent_kind is AgentKind.ACP
+
+    @property
     def agent_kind(self) -> AgentKind | None:
         """None if the agent is behind one of Corral's gateways, and that does not say."""
         if self.declared_kind:

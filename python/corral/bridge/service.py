@@ -23,6 +23,8 @@ from corral.bridge.alerts.probes import Probes
 from corral.bridge.alerts.watch import AlertWatch
 from corral.bridge.appservice import server
 from corral.bridge.appservice.name_refresh import NameRefresh
+from corral.bridge.background.notices import WorkNotices
+from corral.bridge.background.queries import Queries
 from corral.bridge.errors import LedgerError
 from corral.bridge.intake import catchup, events
 from corral.bridge.intake.addressing import Addressing
@@ -272,8 +274,7 @@ class Bridge:
                     retention_h=settings.tombstone_retention_h,
                     counts=self.counts,
                 )
-                cards = AgentCards(agents)
-                intake, loops = self._build_intake(admission, ledger, rooms, directory, cards)
+                intake, loops = self._build_intake(admission, ledger, rooms, directory, agents)
                 loops.append(self._build_late_watcher(ledger, agents))
                 app = self._build_application(intake, ledger, rooms, directory)
                 async with self._serve_webhooks(ledger, rooms, directory) as upkeep:
@@ -407,10 +408,11 @@ class Bridge:
         ledger: Ledger,
         rooms: MatrixRooms,
         directory: RoomDirectory,
-        cards: AgentCards,
+        agents: HttpAgents,
     ) -> tuple[server.Intake, list[Loop]]:
         """Build the intake and the background loops that belong to it."""
         settings = self.settings
+        cards = AgentCards(agents)
         store = conversations.Conversations(ledger)
         policy = self._access
         profiles = {
@@ -421,8 +423,14 @@ class Bridge:
         notices = RoomNotices(ledger, rooms, directory, policy, profiles, cards=cards)
         notices.order_per_conversation = settings.order == "conversation"
         notices.waits = describe_waits(settings)
+        queries = Queries(ledger, agents, cards)
+        is_admin = _make_power_check(rooms, settings.cancel_power_level)
+        names = {key: profiles[key].name for key in settings.agents}
+        notices.work = WorkNotices(
+            queries=queries, client=rooms, policy=policy, names=names, is_admin=is_admin
+        )
         lookups = Lookups(rooms, directory, store)
-        addressing = Addressing(self._users, policy, self._rules, store, lookups, cards)
+        addressing = Addressing(self._users, policy, self._rules, store, lookups, cards, queries)
         joining: InviteHandler = InviteHandler(
             rooms,
             policy,
@@ -440,7 +448,7 @@ class Bridge:
             ready=self.ready,
             invited=joining.enqueue,
             accepting=self.replica.active.is_set,
-            powerful=_make_power_check(rooms, settings.cancel_power_level),
+            powerful=is_admin,
             addressing=addressing,
             noticed=notices.wake.set,
             encrypted=self._encryption.queue if self._encryption else None,

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final
 
+from corral.bridge.background.queries import Queries
 from corral.bridge.chat import keywords
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
@@ -51,6 +52,7 @@ class Addressing:
     store: Conversations
     lookups: Lookups
     cards: AgentCards = field(default_factory=AgentCards)
+    work: Queries | None = None
 
     async def resolve(
         self, classified: Sequence[Classified], received: Sequence[Any], now_s: float
@@ -68,7 +70,15 @@ class Addressing:
         lookups = self.lookups.for_transaction()
         ghosts = self.users.ghosts
         return Batch(
-            ghosts, self.policy, self.rules, self.store, lookups, received, now_s, self.cards
+            ghosts,
+            self.policy,
+            self.rules,
+            self.store,
+            lookups,
+            received,
+            now_s,
+            self.cards,
+            self.work,
         )
 
     async def select_undelivered(self, found: Sequence[Any]) -> list[Any]:

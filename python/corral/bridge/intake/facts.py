@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from corral.bridge.background.queries import Queries
 from corral.bridge.chat import keywords, stop_phrases
 from corral.bridge.chat.room_text import RoomText, read_room_text
 from corral.bridge.incoming import Classified, Mention
@@ -51,7 +52,7 @@ class Facts:
     @property
     def open_requests(self) -> list[Link]:
         """The sender's open requests, oldest first."""
-        return [link for link in self.links if link.request and link.asker == self.message.sender]
+        return _select_open_requests(self.links, self.message.sender)
 
     @property
     def names_agent_in_sentence(self) -> bool:
@@ -70,6 +71,7 @@ class Batch:
     received: Sequence[Any]
     now_s: float
     cards: AgentCards
+    work: Queries | None = None
     results: list[Classified] = field(default_factory=list)
     _stored: list[Link] | None = None
     _rooms: dict[str, Room] = field(default_factory=dict)
@@ -173,7 +175,9 @@ class Batch:
 
     async def list_open_requests(self, room_id: str, sender: str) -> list[Link]:
         links = await self.get_links(room_id)
-        return [link for link in links if link.request and link.asker == sender]
+        return [
+            link for link in links if link.request and link.asker == sender and not link.is_report
+        ]
 
     async def get_room(self, room_id: str) -> Room:
         if room_id not in self._rooms:
@@ -190,6 +194,10 @@ class Batch:
             )
         earlier = [_link_request(item) for item in self.results if isinstance(item, Mention)]
         return [link for link in (*self._stored, *earlier) if link.room_id == room_id]
+
+
+def _select_open_requests(links: Sequence[Link], sender: str) -> list[Link]:
+    return [link for link in links if link.request and link.asker == sender and not link.is_report]
 
 
 def find_direct_partner(room: Room, event: dict[str, Any]) -> str | None:

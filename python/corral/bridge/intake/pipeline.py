@@ -33,6 +33,7 @@ from corral.bridge.intake import (
     intents,
     offers,
     prompts,
+    quotes,
     recipients,
     retries,
     typos,
@@ -128,6 +129,8 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     is_stop = isinstance(intent, Command) and intent.command is commands.CANCEL
     if not is_stop and (reply := await _explain_unclear(batch, facts, recipient.ghost)):
         return [reply]
+    if await _stops_background_work(batch, facts, recipient, intent):
+        intent = Command(facts.text, commands.CANCEL)
     if isinstance(intent, Command) and intent.command is commands.RETRY:
         return await _resolve_retry(batch, facts, recipient, intent)
 
@@ -171,6 +174,20 @@ async def _explain_unclear(batch: Batch, facts: Facts, ghost: str) -> Classified
     return typos.make_hint(facts, ghost, hint) if verdict is source else verdict
 
 
+async def _stops_background_work(
+    batch: Batch, facts: Facts, recipient: Recipient, intent: object
+) -> bool:
+    """With no open request, the word "stop" is a command only while the agent is still at work."""
+    message = facts.message
+    if batch.work is None or isinstance(intent, Command) or facts.open_requests:
+        return False
+    if not keywords.is_stop(facts.text) or quotes.extract_attachments(message.content):
+        return False
+    return await batch.work.may_have_work(
+        message.room_id, recipient.ghost, message.event_id, message.sender
+    )
+
+
 def _was_answered(facts: Facts, ghost: str, intent: object) -> bool:
     """`!new` with a request gets two replies, and only the request's counts."""
     if ghost in facts.event.get(ANSWERED_BY, ()):
@@ -190,15 +207,14 @@ def _refuse(batch: Batch, request: Mention, reason: Reason | None) -> Classified
 
 def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
     message = facts.message
+    command = replace(message.to(recipient.ghost, ""), context_key=stop.target.context_key)
     return Cancel(
         event_id=message.event_id,
         room_id=message.room_id,
         sender=message.sender,
         target=stop.target.request or "",
         position=message.position,
-        otherwise=RoomNotice.in_reply(
-            NoticeKind.NOTHING_TO_CANCEL, message.to(recipient.ghost, "")
-        ),
+        otherwise=RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, command),
         ghost=recipient.ghost,
         whole_turn=stop.target.request != message.reply_to,
         withdraws=True,

@@ -12,6 +12,8 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints, periodic
+from corral.bridge.background import notices as work_notices
+from corral.bridge.background.notices import WorkNotices
 from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import SIDE_NOTES, NoticeKind
 from corral.bridge.intake import command_replies, named_messages
@@ -45,6 +47,7 @@ from corral.core.crashpoints import crashpoint
 INTERVAL_S: Final = 1.0
 RETRY_S: Final = 5.0
 SEARCH_TIMEOUT_S: Final = 10.0  # the notices of all rooms wait meanwhile
+AGENT_WAIT_S: Final = 0.5  # a notice that needs longer for its agent lets the others pass
 BATCH: Final = 16
 WAITING_AFTER: Final = timedelta(seconds=1)
 BEHIND_QUESTION: Final = (
@@ -79,12 +82,18 @@ class RoomNotices:
     order_per_conversation: bool = False
     waits: Waits = field(default_factory=Waits)
     cards: AgentCards = field(default_factory=AgentCards)
+    work: WorkNotices | None = None
+    _asking: dict[str, asyncio.Task[str | Problem | None]] = field(default_factory=dict)
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
-        await periodic.repeat(
-            self._deliver_due, INTERVAL_S, active=active, wake=self.wake, pace=self.ledger.pace
-        )
+        try:
+            await periodic.repeat(
+                self._deliver_due, INTERVAL_S, active=active, wake=self.wake, pace=self.ledger.pace
+            )
+        finally:
+            for task in self._asking.values():
+                task.cancel()
 
     async def _deliver_due(self) -> None:
         now_s = time.monotonic()
@@ -122,7 +131,7 @@ class RoomNotices:
         is_new_sign = row["kind"] == NoticeKind.WAITING and event_id and not row["event_id"]
         statement = SQL["sign_shown"] if is_new_sign else SQL["notice_done"]
         await self.ledger.execute(statement, notice_id, event_id)
-        del self._retry_at_s[notice_id]
+        self._retry_at_s.pop(notice_id, None)
         if code := getattr(result, "code", None):
             _log.info("room notice refused", kind=row["kind"], room_id=row["room_id"], code=code)
 
@@ -218,6 +227,35 @@ class RoomNotices:
             if text and not self.client.has_spare_rate(row["ghost"]):
                 return Limited(retry_after_ms=0)
             return text
+        if self.work is not None and row["kind"] in work_notices.KINDS:
+            return await self._compose_with_agents(self.work, row)
+        return await self._compose_usual(row)
+
+    async def _compose_with_agents(self, work: WorkNotices, row: Any) -> str | Problem | None:
+        notice_id = row["notice_id"]
+
+        async def compose() -> str | Problem | None:
+            usual = await self._compose_usual(row)
+            conversations = await work.find_conversations(row)
+            if not conversations or not isinstance(usual, str | None):
+                return usual
+            return await work.compose(row, conversations, usual)
+
+        def deliver_soon(_: object) -> None:
+            self._retry_at_s.pop(notice_id, None)
+            self.wake.set()
+
+        if notice_id not in self._asking:
+            task = asyncio.create_task(compose())
+            self._asking[notice_id] = task
+            await asyncio.wait([task], timeout=AGENT_WAIT_S)
+            if not task.done():
+                task.add_done_callback(deliver_soon)
+        if not self._asking[notice_id].done():
+            return Limited(retry_after_ms=0)
+        return self._asking.pop(notice_id).result()
+
+    async def _compose_usual(self, row: Any) -> str | Problem | None:
         call = Invocation(
             room_id=row["room_id"],
             sender=row["sender"],

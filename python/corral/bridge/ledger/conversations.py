@@ -8,7 +8,7 @@ from typing import Any, Final
 from corral.bridge import ids
 from corral.bridge.chat.retry_choice import PastJob, find_candidates
 from corral.bridge.connection import Connection
-from corral.bridge.context_keys import add_branch, remove_branch
+from corral.bridge.context_keys import ContextKey, add_branch, remove_branch
 from corral.bridge.domain import RETRYABLE, ScheduleLimits
 from corral.bridge.incoming import (
     RETRY_CONFIRMATIONS,
@@ -19,7 +19,7 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
-from corral.bridge.ledger import kinds, steering
+from corral.bridge.ledger import background, kinds, steering
 from corral.bridge.ledger.admission_plan import NewJob, Plan
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.schedules import commands, continuations, edits, retries, store
@@ -60,6 +60,7 @@ class Link:
     choices: Sequence[str] = ()  # digests of that question's options
     job_id: str = ""
     input_generation: int = 0
+    is_report: bool = False  # the job only posts late output
 
     @property
     def answer_code(self) -> str:
@@ -223,6 +224,8 @@ async def _add_notice(connection: Connection, notice: RoomNotice) -> bool:
         notice.sender,
         notice.reply_to,
         notice.thread_root,
+        notice.context_key,
+        notice.any_agent,
     )
     if added and notice.body:
         await connection.execute(steering.SQL["set_reply"], notice.notice_id, notice.body)
@@ -275,6 +278,9 @@ async def _end_conversation(
     if notice.kind == NoticeKind.NEW:
         await connection.execute(SQL["add_predecessor"], key, notice.ghost, retired_key)
     await retries.end_with_conversation(connection, key, notice.ghost)
+    thread_root = notice.thread_root or ContextKey.parse(key).thread_root or None
+    owner = background.Owner(notice.room_id, notice.ghost, notice.sender, thread_root, key)
+    await background.queue_stop(NoticeKind.END_LOOPS, retired_key, owner, connection)
 
 
 def _list_later_jobs(plan: Plan, notice: RoomNotice) -> list[str]:

@@ -1,14 +1,15 @@
 """Admit an agent's late task as a job, in the transaction that moves the agent's cursor past it."""
 
-from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, Final
 
 from corral.bridge import crashpoints
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import ContextKey, remove_branch
-from corral.bridge.domain import Limits, Origin, Reason
-from corral.bridge.ledger import unprompted
+from corral.bridge.domain import Limits, Origin
+from corral.bridge.incoming import NoticeKind
+from corral.bridge.ledger import background, unprompted
+from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.unprompted import UnpromptedJob
 from corral.bridge.ports import LateTask
@@ -18,8 +19,6 @@ from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/late.sql")
 NO_CONVERSATION: Final = "no_conversation"
-
-AccessCheck = Callable[[str, str, str], Reason | None]  # sender, room and agent
 
 _log = logs.get("bridge.audit")
 
@@ -32,9 +31,18 @@ class Result(StrEnum):
 
 
 async def admit_task(
-    ledger: Ledger, ghost: str, task: LateTask, limits: Limits, refusal: AccessCheck
+    ledger: Ledger,
+    ghost: str,
+    task: LateTask,
+    limits: Limits,
+    refusal: AccessCheck,
+    *,
+    is_run: bool = False,
 ) -> Result:
-    """Admit the task in its conversation, or skip it. Raises `LedgerError`."""
+    """Admit the task in its conversation, or skip it. Raises `LedgerError`.
+
+    `is_run`: it comes from a turn that the agent has started by itself, which the budgets count.
+    """
     async with ledger.connection() as connection:
         place = await connection.fetchrow(
             SQL["conversation"], ghost, task.follows_message, task.follows_task, task.context_id
@@ -45,6 +53,8 @@ async def admit_task(
         job = _build_job(ghost, task, place)
         why = refusal(job.owner, job.room_id, ghost) if job.owner else None
         if why:
+            owner = background.Owner(job.room_id, ghost, job.owner or "")
+            await background.queue_stop(NoticeKind.ACCESS_LOST, task.task_id, owner, connection)
             await _skip(connection, ghost, task, why)
             return Result.SKIPPED
         async with connection.transaction():
@@ -53,6 +63,8 @@ async def admit_task(
                 return Result.DEFERRED
             if verdict.stored and task.after_reply and place["followed"]:
                 await connection.execute(SQL["set_after_job"], job.job_id, place["job_id"])
+            if verdict.stored and is_run:
+                await connection.execute(background.SQL["count_turn"], ghost, job.owner or "")
             await connection.execute(SQL["advance"], ghost, task.cursor)
     crashpoint(crashpoints.LATE_ADMITTED)
     unprompted.log_verdicts([verdict])

@@ -10,10 +10,11 @@ SELECT EXISTS (SELECT FROM bridge_access WHERE admits_bridged);
 -- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
 -- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.
 SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2 AS asking,
-       waiting_s, question_event, choices, job_id, input_generation FROM (
+       waiting_s, question_event, choices, job_id, input_generation, is_report FROM (
     SELECT event_id, room_id, ghost, asker, own, context_key, NULL AS request,
            false AS unrecorded, 0 AS rank, used_at, NULL::float8 AS waiting_s,
-           NULL AS question_event, '{}'::text[] AS choices, '' AS job_id, 0 AS input_generation
+           NULL AS question_event, '{}'::text[] AS choices, '' AS job_id, 0 AS input_generation,
+           false AS is_report
       FROM bridge_links WHERE event_id = ANY ($1::text[])
     UNION ALL
     SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
@@ -27,12 +28,12 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
            (SELECT c.event_id FROM bridge_delegation_controls AS c
              WHERE c.job_id = d.job_id AND c.kind = 'question'
                AND c.input_generation = d.input_generation),
-           choices, job_id, input_generation
+           choices, job_id, input_generation, origin = 'late' AND input_generation = 0
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
     UNION ALL
     SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at, NULL,
-           NULL, '{}', '', 0
+           NULL, '{}', '', 0, false
       FROM bridge_room_notices
      WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
 ) AS links ORDER BY rank, used_at;
@@ -226,8 +227,9 @@ UPDATE bridge_delegation_controls SET attachments = $2
  WHERE control_id = $1 AND terminal_at IS NULL;
 
 -- name: add_notice
-INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root)
-VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT DO NOTHING RETURNING true;
+INSERT INTO bridge_room_notices
+       (notice_id, kind, room_id, ghost, sender, reply_to, thread_root, context_key, any_agent)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9) ON CONFLICT DO NOTHING RETURNING true;
 
 -- name: retire_jobs
 -- `!new` renames the context key $1 of ghost $2 to $3. Earlier jobs finish under the new name, so
@@ -344,7 +346,8 @@ WITH links AS (
     DELETE FROM bridge_links WHERE used_at < statement_timestamp() - $1::interval
 ), notices AS (
     DELETE FROM bridge_room_notices
-     WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert', 'delayed'))
+     WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert', 'delayed', 'end_loops',
+                                              'over_budget', 'access_lost'))
        AND done_at < statement_timestamp() - $1::interval
 ), predecessors AS (
     DELETE FROM bridge_predecessors AS p

@@ -7,9 +7,10 @@ from typing import Final
 from corral.bridge import crashpoints, periodic, ports
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import late
+from corral.bridge.ledger import background, late
+from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.late import SQL, AccessCheck, Result
+from corral.bridge.ledger.late import SQL, Result
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.core import logs
 from corral.core.backoff import Backoff
@@ -48,9 +49,20 @@ class LateWatcher:
         The cards of likely `gateways` are fetched at once: the intake needs their limits too.
         """
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._check_access(active))
             for ghost in ghosts:
                 group.create_task(self._fetch_card(ghost, active, at_once=ghost in gateways))
                 group.create_task(self._watch(ghost, active))
+
+    async def _check_access(self, active: asyncio.Event) -> None:
+        """Access changes with the settings, and so with a start."""
+
+        async def check() -> bool:
+            await active.wait()
+            await background.stop_without_access(self._ledger, self._refusal)
+            return True
+
+        await periodic.retry(check, Backoff(RETRY_INITIAL_S, RETRY_MAX_S))
 
     async def _watch(self, ghost: str, active: asyncio.Event) -> None:
         backoff = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
@@ -92,9 +104,13 @@ class LateWatcher:
         tasks = await self._agents.list_late(ghost, cursor)
         if not isinstance(tasks, list):
             return tasks.code
+        card = await self._agents.card(ghost) if tasks else None
+        is_run = isinstance(card, ports.Card) and card.has_background_work
         for task in tasks:
             crashpoint(crashpoints.LATE_LISTED)
-            result = await late.admit_task(self._ledger, ghost, task, self._limits, self._refusal)
+            result = await late.admit_task(
+                self._ledger, ghost, task, self._limits, self._refusal, is_run=is_run
+            )
             self._counts.count_late(result)
             if result is Result.DEFERRED:
                 return "queue_full"

@@ -28,6 +28,7 @@ from corral.bridge.worker import (
     controls,
     earlier_posts,
     endings,
+    own_turns,
     progress,
 )
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
@@ -63,6 +64,7 @@ async def deliver_result(run: JobRun) -> None:
     await controls.unpin_placeholder(run)
     if run.job.task_id and run.job.reason is not Reason.ANSWERED:
         await run.lease.steering.warn_of_loss(run.job)
+    await own_turns.enforce_limits(run)
     crashpoint(crashpoints.FINISHING)
     await continuations.finish_job(run)
     crashpoint(crashpoints.FINISHED)

@@ -53,6 +53,8 @@ CREATE TABLE bridge_room_notices (
     reply_to    text,
     thread_root text,
     notify      boolean     NOT NULL DEFAULT false,  -- it mentions that person
+    context_key text,  -- the conversation that its message would continue
+    any_agent   boolean     NOT NULL DEFAULT false,  -- its message named none of several
 
     -- Text. Most kinds get theirs when they are posted.
     body        text,  -- content: cleared once it is posted

@@ -97,8 +97,9 @@ class Connection:
             match method, params:
                 case "session/update", {"sessionId": session_id, "update": dict(update)}:
                     on_update(session_id, update)
-                case _, {"sessionId": session_id, **rest}:
-                    on_signs(session_id, self.vendor.translate_notification(method, rest))
+                case _, {"sessionId": session_id}:
+                    signs = self.vendor.translate_notification(method, as_object(params))
+                    on_signs(session_id, signs)
 
         self.process = AgentProcess(self._launch(request), self._launcher.store, on_exit)
         writer, reader = await self.process.start()

@@ -17,6 +17,7 @@ from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.runner_host import WAIT_S
 from tests.unit.cowboy.runner.turns.conftest import STUB
 
+SPARED = f"{leftovers.EARLIER_RUN} {leftovers.STOP_AGAIN}"
 SERVER = "sh sleep 600 >/dev/null 2>&1 & echo $!"
 # The child reports the start, because dash's children drop a signal that comes before their exec.
 WORK = """sh -c 'echo $PPID >"$HOME/started"; exec sleep 600'; touch "$HOME/done\""""
@@ -54,7 +55,7 @@ async def test_a_stop_lets_a_command_clean_up_and_spares_an_earlier_server(runne
     server = await runner.say(SERVER)
     (runner.folder / "deploy").write_text(f"{CLEAN_UP}; {WORK}")
     command = f'sh {launcher} sh "$HOME/deploy"; touch "$HOME/done"'
-    assert await stop(runner, command) == leftovers.EARLIER_RUN
+    assert await stop(runner, command) == SPARED
     assert (runner.folder / "cleaned").exists()
     assert await runner.say("hello") == "hello"
     assert is_alive(server)
@@ -96,7 +97,7 @@ async def test_a_timeout_ends_only_its_own_commands(runner, monkeypatch):
     _, pid = await start_work(runner, f"sh {CLEAN_UP}; {WORK}")
     timeouts[777].reschedule(0)
     result = (await runner.wait_for(Finished)).result
-    assert (result.outcome, result.work.decode()) == ("timeout", leftovers.EARLIER_RUN)
+    assert (result.outcome, result.work.decode()) == ("timeout", SPARED)
     assert (runner.folder / "cleaned").exists()
     assert (is_alive(pid), is_alive(server)) == (False, True)
 
@@ -106,7 +107,7 @@ async def test_a_stop_at_a_question_ends_the_requests_commands(runner):
     server = await runner.say(SERVER)
     question = await runner.run(f'{SERVER} >"$HOME/started"\nrun deploy')
     runner.table.handle(Kill(question.approval, 1, "cancel"))
-    assert (await runner.wait_for(Late)).result.reply.decode() == leftovers.EARLIER_RUN
+    assert (await runner.wait_for(Late)).result.reply.decode() == SPARED
     assert not is_alive((runner.folder / "started").read_text())
     assert is_alive(server)
 
@@ -146,7 +147,7 @@ async def test_a_command_that_cannot_be_killed_is_reported(runner, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(processes, "send_signal", lambda p, n: p.pid != int(pid) and send(p, n))
         runner.table.handle(Kill(turn, 1, "cancel"))
-        assert (await runner.wait_for(Finished)).result.work.decode() == leftovers.MAY_RUN
+        assert (await runner.wait_for(Finished)).result.work.decode().startswith(leftovers.MAY_RUN)
 
 
 async def test_claude_may_use_no_tool_when_it_reacts_to_the_stop(runner, monkeypatch):

@@ -63,11 +63,9 @@ class WorkRun(TaskRun):
         query = self._query
         if item.origin.asked_ms > query.before_ms:
             return False
-        if query.action is Action.STOP_LOOPS:  # whoever may end a conversation ends these too
-            return item.kind in work.LOOPS
-        if query.everyone:
-            return self._request.origin.admin
-        return item.origin.sender == self._request.sender
+        if query.action is Action.STOP_LOOPS and item.kind not in work.LOOPS:
+            return False
+        return query.everyone or item.origin.sender == self._request.sender
 
 
 def _describe(item: Item, conversation: int, fate: Fate) -> Entry:

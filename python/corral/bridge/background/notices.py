@@ -1,0 +1,167 @@
+"""Carry out the room notices that list or end background work, and word them.
+
+Each is an ordinary notice in the ledger. After a kill it runs again, and gets the same reports.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from corral.bridge import crashpoints
+from corral.bridge.background import rules, texts
+from corral.bridge.background.queries import Queries, Report, Work
+from corral.bridge.background.rules import Speaker
+from corral.bridge.incoming import NoticeKind
+from corral.bridge.intake.visibility import sent_ms
+from corral.bridge.ledger.background import SQL, Conversation
+from corral.bridge.limits import Policy
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.ports import Problem, Unreachable
+from corral.core.crashpoints import crashpoint
+from corral.core.wire.work import Action, Query
+
+KINDS: Final = (
+    NoticeKind.STATUS,
+    NoticeKind.NOTHING_TO_CANCEL,
+    NoticeKind.END_LOOPS,
+    NoticeKind.OVER_BUDGET,
+    NoticeKind.ACCESS_LOST,
+)
+REPLY_WAIT_S: Final = 5.0  # for the ledger to record a reply that may be in the room already
+REPLY_POLL_S: Final = 0.1
+_CAUSES: Final = {
+    NoticeKind.OVER_BUDGET: "A daily budget is used up, so I stopped the background work.",
+    NoticeKind.ACCESS_LOST: "I stopped the background work of someone who has lost access.",
+}
+
+Row = Mapping[str, Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkNotices:
+    """`is_admin` takes a room and a user. `names` has each agent's display name."""
+
+    queries: Queries
+    client: MatrixRooms
+    policy: Policy
+    names: Mapping[str, str]
+    is_admin: Callable[[str, str], Awaitable[bool]] | None
+
+    async def find_conversations(self, row: Row) -> list[Conversation]:
+        """Return those that the notice is about. Most notices have none, and ask no agent."""
+        is_for_all = row["any_agent"] or row["kind"] == NoticeKind.STATUS
+        ghost = None if is_for_all else row["ghost"]
+        found = await self.queries.list_conversations(row["room_id"], ghost)
+        if row["kind"] in (NoticeKind.END_LOOPS, NoticeKind.OVER_BUDGET):
+            found = [one for one in found if one.key == row["context_key"]]
+        if row["kind"] == NoticeKind.END_LOOPS:
+            found = [one for one in found if not one.is_isolated]
+        return [one for one in found if one.ghost in self.names]
+
+    async def compose(
+        self, row: Row, conversations: list[Conversation], usual: str | None
+    ) -> str | Problem | None:
+        """Return the notice's text. It is the `usual` one if there is no background work."""
+        if row["kind"] == NoticeKind.STATUS:
+            return _join(usual, await self._list_work(row, conversations))
+        if row["kind"] == NoticeKind.NOTHING_TO_CANCEL:
+            return await self._stop_work(row, conversations, usual)
+        is_new = row["kind"] == NoticeKind.END_LOOPS
+        action = Action.STOP_LOOPS if is_new else Action.STOP
+        report = await self._send_stop(row, action, conversations, everyone=is_new)
+        if report.silent:
+            return Unreachable("agent_silent")  # nobody waits for this notice, so it is retried
+        if not report.work:
+            return None
+        return _join(_CAUSES.get(row["kind"]), self._format_fates(row, report.work))
+
+    async def _list_work(self, row: Row, conversations: list[Conversation]) -> str:
+        report = await self._send_list(row, conversations)
+        listed = texts.format_list(report.work, self.names, lambda work: self._may_read(row, work))
+        return _join(listed if report.work else "", texts.format_silence(report.silent, self.names))
+
+    async def _stop_work(
+        self, row: Row, conversations: list[Conversation], usual: str | None
+    ) -> str | None:
+        speaker = _find_speaker(row)
+        listing = await self._send_list(row, conversations)
+        chosen = rules.choose_own(listing.work, speaker)
+        others = [work for work in listing.work if rules.is_here(work, speaker)]
+        everyone = not chosen and bool(others) and await self._is_admin(row)
+        targets = [work.conversation for work in (others if everyone else chosen)]
+        # An agent that is slow to list its work gets the stop anyway.
+        targets += [
+            one
+            for one in conversations
+            if one.ghost in listing.silent and (one.key == speaker.key or not speaker.is_anchored)
+        ]
+        if not targets:
+            return _join(usual, texts.NOT_YOURS if others else "")
+        if await self._precedes_reply(row):
+            return _join(usual, texts.TOO_EARLY if chosen else "")
+
+        targets = list(dict.fromkeys(targets))
+        report = await self._send_stop(row, Action.STOP, targets, everyone=everyone)
+        has_more = any(work.owner == speaker.user and work not in chosen for work in listing.work)
+        text = _join(
+            self._format_fates(row, report.work),
+            texts.format_silence(report.silent, self.names),
+            texts.ELSEWHERE if has_more and report.work else "",
+        )
+        return text or usual
+
+    async def _send_list(self, row: Row, conversations: list[Conversation]) -> Report:
+        query = Query(Action.LIST)
+        return await self.queries.ask(row["notice_id"], query, conversations, row["sender"])
+
+    async def _send_stop(
+        self, row: Row, action: Action, conversations: list[Conversation], *, everyone: bool
+    ) -> Report:
+        query = Query(action, everyone, before_ms=round(row["created_at"].timestamp() * 1000))
+        report = await self.queries.ask(row["notice_id"], query, conversations, row["sender"])
+        if report.work:
+            crashpoint(crashpoints.WORK_STOPPED)
+        return report
+
+    async def _precedes_reply(self, row: Row) -> bool:
+        """Whether the stop was written before its sender's last reply, and so meant the request."""
+        ledger = self.queries.ledger
+        arguments = (row["room_id"], row["sender"], row["notice_id"])
+        for _ in range(round(REPLY_WAIT_S / REPLY_POLL_S)):
+            reply = await ledger.fetchrow(SQL["last_reply"], *arguments)
+            if reply is None:
+                return False
+            if reply["posted_at"] is not None:
+                stop_ms = await self._read_time_ms(row["ghost"], row["room_id"], row["reply_to"])
+                reply_ms = await self._read_time_ms(
+                    reply["ghost"], row["room_id"], reply["event_id"]
+                )
+                return stop_ms < reply_ms if stop_ms and reply_ms else bool(reply["is_later"])
+            await asyncio.sleep(REPLY_POLL_S)
+        return True
+
+    async def _read_time_ms(self, ghost: str, room_id: str, event_id: str | None) -> int:
+        """Return 0 if the homeserver does not say when the event was sent."""
+        event = await self.client.event(ghost, room_id, event_id) if event_id else None
+        return sent_ms(event) if isinstance(event, dict) else 0
+
+    async def _is_admin(self, row: Row) -> bool:
+        return self.is_admin is not None and await self.is_admin(row["room_id"], row["sender"])
+
+    def _may_read(self, row: Row, work: Work) -> bool:
+        refusal = self.policy.access_refusal(row["sender"], row["room_id"], work.conversation.ghost)
+        is_allowed = refusal is None and row["kind"] != NoticeKind.ACCESS_LOST
+        return is_allowed and rules.may_read(work, _find_speaker(row))
+
+    def _format_fates(self, row: Row, stopped: list[Work]) -> str:
+        return texts.format_fates(stopped, lambda work: self._may_read(row, work))
+
+
+def _find_speaker(row: Row) -> Speaker:
+    key = row["context_key"] or row["room_id"]
+    return Speaker(row["sender"], key, rules.is_anchored(key, row["reply_to"], row["thread_root"]))
+
+
+def _join(*paragraphs: str | None) -> str:
+    return "\n\n".join(filter(None, paragraphs))

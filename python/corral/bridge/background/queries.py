@@ -1,0 +1,141 @@
+"""Ask agents about their background work in a room. Nothing that they report is stored."""
+
+import asyncio
+import contextlib
+import urllib.parse
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from corral.bridge import ports
+from corral.bridge.a2a import content
+from corral.bridge.intake.agent_cards import AgentCards
+from corral.bridge.ledger import background
+from corral.bridge.ledger.background import Conversation
+from corral.bridge.ledger.database import Ledger
+from corral.core.ids import hex_id
+from corral.core.wire import work
+from corral.core.wire.chats import CONVERSATIONS_MAX, Chat
+from corral.core.wire.work import Action, Entry, Query
+
+POLL_INITIAL_S: Final = 0.02
+POLL_MAX_S: Final = 0.5
+LIST_TIMEOUT_S: Final = 3.0
+STOP_TIMEOUT_S: Final = 20.0  # a runner gives commands some seconds to clean up
+
+
+class Work(NamedTuple):
+    conversation: Conversation
+    entry: Entry
+
+    @property
+    def owner(self) -> str:
+        return urllib.parse.unquote(self.entry.owner)
+
+
+@dataclass(slots=True)
+class Report:
+    work: list[Work] = field(default_factory=list)
+    silent: list[str] = field(default_factory=list)  # the agents that did not respond in time
+
+
+@dataclass(frozen=True)
+class Queries:
+    """A query with the same `name` is the same message, so a repeat gets the first one's report."""
+
+    ledger: Ledger
+    agents: ports.Agents
+    cards: AgentCards
+
+    async def list_conversations(self, room_id: str, ghost: str | None) -> list[Conversation]:
+        """Return the conversations of one agent or all, if they can have background work."""
+        known = await background.list_conversations(self.ledger, room_id)
+        ghosts = list({one.ghost for one in known if ghost in (None, one.ghost)})
+        cards = await asyncio.gather(*map(self.cards.find, ghosts))
+        able = {
+            name
+            for name, card in zip(ghosts, cards, strict=True)
+            if card is not None and card.has_background_work
+        }
+        return [one for one in known if one.ghost in able]
+
+    async def may_have_work(self, room_id: str, ghost: str, event_id: str, sender: str) -> bool:
+        conversations = await self.list_conversations(room_id, ghost)
+        report = await self.ask(f"word {event_id}", Query(Action.LIST), conversations, sender)
+        return bool(report.work or report.silent)
+
+    async def ask(
+        self, name: str, query: Query, conversations: Sequence[Conversation], sender: str
+    ) -> Report:
+        """Send the query to each agent of these conversations."""
+        by_ghost: dict[str, list[Conversation]] = {}
+        for conversation in conversations:
+            by_ghost.setdefault(conversation.ghost, []).append(conversation)
+        results = await asyncio.gather(
+            *(
+                self._ask_agent(name, query, its_own[:CONVERSATIONS_MAX], sender)
+                for its_own in by_ghost.values()
+            )
+        )
+        report = Report()
+        for ghost, found in zip(by_ghost, results, strict=True):
+            if found is None:
+                report.silent.append(ghost)
+            else:
+                report.work += found
+        return report
+
+    async def _ask_agent(
+        self, name: str, query: Query, conversations: list[Conversation], sender: str
+    ) -> list[Work] | None:
+        ghost = conversations[0].ghost
+        context_ids = tuple(conversation.context_id for conversation in conversations)
+        text = query.encode()
+        submission = ports.Submission(
+            agent=ghost,
+            message_id=hex_id("corral.bridge.work-query/1", name, ghost, text, *context_ids),
+            context_id=None,
+            task_id=None,
+            text=text,
+            user=sender,
+            chat=Chat(steer=True, conversations=context_ids),
+        )
+        timeout_s = LIST_TIMEOUT_S if query.action is Action.LIST else STOP_TIMEOUT_S
+        entries = None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                entries = await self._exchange(submission)
+        if entries is None:
+            return None
+        return [
+            Work(conversations[entry.conversation], entry)
+            for entry in entries
+            if 0 <= entry.conversation < len(conversations)
+        ]
+
+    async def _exchange(self, submission: ports.Submission) -> list[Entry] | None:
+        """Retry until the agent's task has ended. None: it ended without a report."""
+        delay_s = POLL_INITIAL_S
+        task_id = ""
+        while True:
+            response: ports.GetResult | ports.SendResult
+            if task_id:
+                response = await self.agents.get(submission.agent, task_id)
+            else:
+                response = await self.agents.send(submission)
+            if isinstance(response, ports.Task):
+                task_id = response.view.task_id
+                if response.view.state in ports.TASK_ENDED:
+                    return _read_report(response.view)
+            elif isinstance(response, ports.Refused | ports.AuthFailed | ports.TaskGone):
+                return None
+            await asyncio.sleep(delay_s)
+            delay_s = min(delay_s * 2, POLL_MAX_S)
+
+
+def _read_report(view: ports.TaskView) -> list[Entry] | None:
+    if view.state is ports.TaskState.COMPLETED:
+        text, _ = content.compose_reply(view.text, view.artifacts)
+        return work.decode_report(text)
+    is_declined = view.state is ports.TaskState.REJECTED or view.notice == "approval_expired"
+    return [] if is_declined else None  # an earlier release declines, and knows of no such work
