@@ -75,10 +75,15 @@ def transcript(body):
     """Yield (role, text) for each message of a request to any of the four APIs."""
     for message in body.get("messages") or body.get("input") or body.get("contents") or ():
         role = message.get("role")
-        if "call_id" in message and "output" in message:
+        if message.get("name") == "goal_objective":  # Codex sends it with each turn for a goal
+            yield "user", message["output"]
+        elif "call_id" in message and "output" in message:
             output = json.dumps(message["output"])
             running = re.search(r"Script running with cell ID (\w+)", output)
             yield ("running script", running[1]) if running else ("tool", output)
+        elif message.get("type") == "agent_message":  # a task for one of Codex's subagents
+            tasks = [part.get("encrypted_content") for part in message["content"]]
+            yield from (("user", task) for task in tasks if task)
         elif role in {"user", "assistant", "model", "tool"}:
             content = message.get("content") or message.get("parts") or ()
             parts = [{"text": content}] if isinstance(content, str) else content

@@ -174,10 +174,7 @@ class Batch:
         return [ghost for ghost in ghosts if not self.policy.access_refusal(sender, room_id, ghost)]
 
     async def list_open_requests(self, room_id: str, sender: str) -> list[Link]:
-        links = await self.get_links(room_id)
-        return [
-            link for link in links if link.request and link.asker == sender and not link.is_report
-        ]
+        return _select_open_requests(await self.get_links(room_id), sender)
 
     async def get_room(self, room_id: str) -> Room:
         if room_id not in self._rooms:

@@ -112,12 +112,15 @@ class Claude(Vendor):
     def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
         return self.name == NAME  # the request may come from background work
 
-    def describe_session(self) -> dict[str, object]:
+    def describe_session(self, *, has_timers: bool) -> dict[str, object]:
         if self.name != NAME:
             return {}
-        extension: dict[str, object] = {"emitRawSDKMessages": claude_work.WANTED_MESSAGES}
+        options: dict[str, object] = {}
         if self._is_recent:  # an older adapter would drop CLAUDE_MODEL_CONFIG for these
-            extension["options"] = {"settings": claude_work.SETTINGS}
+            options["settings"] = claude_work.SETTINGS
+        if not has_timers:
+            options["env"] = claude_work.NO_TIMERS
+        extension = {"emitRawSDKMessages": claude_work.WANTED_MESSAGES, "options": options}
         return {"_meta": {"claudeCode": extension}}
 
     def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
@@ -132,9 +135,6 @@ class Claude(Vendor):
 
     def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
         return "Claude Agent process exited" in text
-
-    def disable_timers(self, environment: dict[bytes, bytes]) -> None:
-        environment[claude_work.TIMER_SWITCH] = b"1"
 
     def find_default_mode(self, environment: Mapping[str, str]) -> str:
         return "auto"

@@ -9,7 +9,7 @@ from corral.cowboy.shapes import as_object
 from corral.cowboy.vendors.work_signs import Ended, Result, Sign, Started, Turn, TurnFailed
 
 SDK_MESSAGE: Final = "_claude/sdkMessage"
-TIMER_SWITCH: Final = b"CLAUDE_CODE_DISABLE_CRON"
+NO_TIMERS: Final = {"CLAUDE_CODE_DISABLE_CRON": "1"}
 # ACP reports neither the end of a background task nor an error outside a prompt.
 WANTED_MESSAGES: Final = (
     {"type": "system", "subtype": "task_started"},

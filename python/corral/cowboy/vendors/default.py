@@ -148,8 +148,11 @@ class Vendor:
     has_goals = False  # it has `/goal`, and its adapter `_session/goal`
     pursues_goals_alone = False  # by starting turns, also after a session is restored
 
-    def describe_session(self) -> dict[str, object]:
-        """Return further parameters for every request that opens a session."""
+    def describe_session(self, *, has_timers: bool) -> dict[str, object]:
+        """Return further parameters for every request that opens a session.
+
+        Without `has_timers`, no timer may fire, not even one that the session has stored.
+        """
         return {}
 
     def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
@@ -241,9 +244,6 @@ class Vendor:
 
     def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
         """Turn the notes that all conversations share on or off."""
-
-    def disable_timers(self, environment: dict[bytes, bytes]) -> None:
-        """Keep a new process from firing timers, including those that its session has stored."""
 
     def find_login_conflict(self, method: str, environment: Mapping[str, str]) -> str:
         """Return why this login method must not be used, or nothing."""

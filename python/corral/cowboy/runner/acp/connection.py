@@ -206,8 +206,6 @@ class Connection:
         environment |= workplace.list_variables()
         for vendor in VENDORS:
             vendor.prepare_launch(plan.command, environment, workplace.channel.directory.parent)
-            if not self.has_timers:
-                vendor.disable_timers(environment)
             if plan.shared_memory is not None:
                 vendor.configure_memory(environment, shared=plan.shared_memory)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)

@@ -349,7 +349,8 @@ class Conversation:
         if not prompt.has_stop_reason:
             return False
         await self.stopper.end_goal_after_cancel()
-        if ends_commands and self._may_work_inside and self.connection.can_restore:
+        may_go_on = prompt.has_delegated or self._has_work_inside
+        if ends_commands and may_go_on and self.connection.can_restore:
             # Only the agent's exit ends its subagents and timers for certain. It stays if earlier
             # requests' work goes on, because that would end with it.
             self._is_stop_wanted = not self._list_earlier_work()
@@ -357,12 +358,10 @@ class Conversation:
         return True
 
     @property
-    def _may_work_inside(self) -> bool:
-        """Whether the latest request may have left work that no signal can end."""
+    def _has_work_inside(self) -> bool:
+        """Whether the latest request has left work that no signal can end."""
         inside = self.account.list_items(WorkKind.SUBAGENT, WorkKind.TIMER, WorkKind.GOAL)
-        return self.current.has_delegated or any(
-            item.origin is self.account.prompter for item in inside
-        )
+        return any(item.origin is self.account.prompter for item in inside)
 
     def _list_earlier_work(self) -> list[Item]:
         if self.closing is not None or not self.account.has_work():
@@ -378,7 +377,9 @@ class Conversation:
 
     def describe_leftovers(self) -> str:
         """After a stop, say what goes on, and how to end that too."""
-        sentences = [self.processes.describe_leftovers(has_delegated=self._may_work_inside)]
+        is_unreported = self.current.has_delegated and not self.account.reports_subagents
+        may_go_on = is_unreported or self._has_work_inside
+        sentences = [self.processes.describe_leftovers(has_delegated=may_go_on)]
         earlier = self._list_earlier_work()
         if any(item.kind is not WorkKind.COMMAND for item in earlier):
             sentences.append(leftovers.EARLIER_WORK)

@@ -181,12 +181,13 @@ class Session:
             self.cost_reported.set()
 
     def _create_opener(self, servers: list[object]) -> SessionOpener:
-        params = {"cwd": str(self._workplace.directory), "mcpServers": servers}
+        params = self._connection.vendor.describe_session(has_timers=self._connection.has_timers)
+        params |= {"cwd": str(self._workplace.directory), "mcpServers": servers}
         return SessionOpener(
             call=self._connection.call,
             channel=self._workplace.channel,
             selectors=self.settings.selectors,
-            params=params | self._connection.vendor.describe_session(),
+            params=params,
             count_replayed=lambda: self.replayed,
             is_stored=self._is_stored,
             on_restored=self._connection.pause_restored_goal,

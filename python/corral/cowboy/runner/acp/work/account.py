@@ -80,6 +80,7 @@ class WorkAccount:
         self.prompter = Origin()  # of the latest prompt
         self.starter = Origin()  # of what the agent does between prompts, as far as is known
         self.has_had_goal = False
+        self.reports_subagents = False  # it has reported one
         self._has_had_timer = False
         self._is_prompting = False
         self._is_prompt_lost = False
@@ -320,6 +321,8 @@ class WorkAccount:
         if call is not None and (item.call is None or not self.log.has_call(item.call)):
             call.is_outlived = True
             item.call = call
+        if sign.kind is WorkKind.SUBAGENT:
+            self.reports_subagents = True
         if sign.kind is WorkKind.TIMER:
             self._has_had_timer = True
         if sign.kind is WorkKind.GOAL:

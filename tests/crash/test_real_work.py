@@ -1,0 +1,251 @@
+"""The real agents' background commands, subagents, timers and goals, seen and stopped in a chat."""
+
+import json
+import os
+import signal
+import time
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+
+from corral.cowboy.runner.acp.output.work_log import STARTED
+from corral.local.servers.wait import at, until_true
+from corral.local.stack.cowboy import RUNNER
+from corral.local.stack.gateway import SOURCE
+from tests.crash.test_chain_acp import GHOST, Room
+from tests.crash.test_real_agents import PRESETS, share_channels
+from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command
+from tests.harness.bridge.nio_person import NioPerson, shown
+from tests.harness.chain.stack import PATIENCE_S, ChainStack
+
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(900)]
+STILL_S = float(os.environ.get("CORRAL_STILL_S", "90"))  # longer than a timer's period
+PROGRAM_ARGUMENTS = {"claude": b"--input-format", "codex": b"app-server"}
+
+
+def call(tool, **arguments):
+    """Text arguments are escaped, so that only a subagent's model sees directives in them."""
+    escaped = json.dumps(arguments)[1:-1].replace("{", "\\u007b").replace("}", "\\u007d")
+    return "CALL{{" + tool + " {" + escaped + "} }}"
+
+
+def in_background(agent, command):
+    if agent == "claude":  # which moves it there at its timeout
+        return call("Bash", command=command, timeout=1000)
+    return call("exec_command", cmd=command, yield_time_ms=500)
+
+
+def in_subagent(agent, command):
+    task = "RUN{{" + command + "}}"
+    if agent == "claude":
+        return call("Agent", description="helper", prompt=task, run_in_background=True)
+    return call("spawn_agent", task_name="helper", fork_turns="none", message=task)
+
+
+class WorkChain(ChainStack):
+    def __init__(self, lab, agent):
+        command = lab.command("env", *SUBSCRIPTION, "TZ=UTC", *find_acp_command(agent))
+        changes = {
+            "command": command,
+            "environment": {"TZ": "UTC"},
+            "working_directory": str(lab.work),
+            "permissions": "allow",
+            "auto_continue": True,
+        }
+        super().__init__(PRESETS[agent].runner.model_dump() | changes)
+        share_channels(self.deployment, lab)
+        self.lab = lab
+        self.agent = agent
+        # `./job NAME` writes NAME.ticks until NAME.go exists, and then NAME.done.
+        job = lab.work / "job"
+        job.write_text(
+            "#!/bin/sh\nuntil test -e $1.go; do echo >>$1.ticks; sleep 0.2; done; touch $1.done\n"
+        )
+        job.chmod(0o755)
+
+    def _edit(self, sources):
+        super()._edit(sources)
+        sources["sources"][SOURCE] |= {"late_output": True, "progress": True}
+
+    async def wait_for_job(self, name):
+        await until_true((self.lab.work / f"{name}.ticks").exists, PATIENCE_S, f"./job {name}")
+
+    def observe(self):
+        ticks = {path.name: path.stat().st_size for path in self.lab.work.glob("*.ticks")}
+        return self.lab.count_requests(), ticks
+
+    async def assert_still(self):
+        before = self.observe()
+        await at(time.monotonic() + STILL_S)
+        assert self.observe() == before, self.lab._read_log()[-2:]
+
+    def kill_agents(self, argument):
+        """Kill the lab's processes that have this argument, and return whether there was one."""
+        victims = []
+        for pid in self.lab.processes():
+            words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+            if any(word.endswith(argument) for word in words):
+                victims.append(pid)
+        for pid in victims:
+            os.kill(pid, signal.SIGKILL)
+        return bool(victims)
+
+    async def kill_part(self, victim):
+        if victim == "runner":
+            await self.kill(RUNNER)
+            await self.start(RUNNER)
+        else:
+            is_program = victim == "program"
+            assert self.kill_agents(PROGRAM_ARGUMENTS[self.agent] if is_program else b"-acp")
+
+
+class Chat(Room):
+    async def command(self, text):
+        """Return the reply to a command of the bridge."""
+        event_id = await self.ask(text)
+
+        def find():
+            for one in self.person.messages(self.id, GHOST):
+                target = one["content"].get("m.relates_to", {}).get("m.in_reply_to", {})
+                if target.get("event_id") == event_id:
+                    return shown(one)["body"]
+            return None
+
+        return await self.person.until(find, f"the reply to {text}")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=["claude", "codex"])
+async def chain(request):
+    with AgentLab() as lab:
+        async with WorkChain(lab, request.param) as made:
+            yield made
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def chat(chain):
+    async with NioPerson(chain.person.url, "ann") as person:
+        made = Chat(person, await person.room(GHOST))
+        yield made
+        print(*(post["body"][:400] for post in made.posts("")), sep="\n---\n")  # noqa: T201
+
+
+async def test_each_kind_of_work_is_listed_and_stays_stopped(chain, chat):
+    agent = chain.agent
+    await chat.ask(f"WORD-kept {in_background(agent, './job slow')} THEN{{{{one}}}}")
+    await chat.final("one")
+    if agent == "claude":  # which holds its reply while a subagent works
+        await chat.ask(call("CronCreate", cron="* * * * *", prompt="tick") + " THEN{{two}}")
+        await chat.final("two")
+        names = ["the command `./job slow`", "the timer `Every minute`"]
+    else:
+        await chat.ask(in_subagent(agent, "./job sub") + " THEN{{two}}")
+        await chain.wait_for_job("sub")
+        await chat.final("two")
+        await chat.ask("/goal DELAY3000 SAY{{pursuing}}")
+        await chat.sees("pursuing")
+        await until_true(lambda: len(chain.lab.prompts("pursuing")) > 2, PATIENCE_S, "own turns")
+        names = ["the command `./job slow`", "the subagent `helper`", "the goal `DELAY3000"]
+
+    status = await chat.command("!status")
+    stopped = await chat.command("stop")
+    assert stopped.startswith("Ended: ")
+    for name in names:
+        assert name in status
+        assert name in stopped
+    await chat.ask("what do you remember?")
+    await chat.final("remembered: kept")
+    assert "./job slow" in chain.lab.read_notes("what do you remember?")
+    await chain.assert_still()
+    assert await chat.command("!status") == "No open requests in this room."
+    assert not chat.posts("was stopped")
+
+
+async def test_new_ends_goals_and_timers_but_no_command(chain, chat):
+    await chat.ask(in_background(chain.agent, "./job server") + " THEN{{one}}")
+    await chat.final("one")
+    if chain.agent == "claude":
+        await chat.ask(call("CronCreate", cron="* * * * *", prompt="tick") + " THEN{{two}}")
+    else:
+        await chat.ask("/goal DELAY3000 SAY{{two}}")
+    await chat.sees("two")
+    await chat.ask("!new")
+    assert "job" not in (await chat.final("Ended: the"))["body"]
+    requests, ticks = chain.observe()
+    await at(time.monotonic() + STILL_S)
+    assert chain.observe()[0] == requests
+    assert chain.observe()[1]["server.ticks"] > ticks["server.ticks"]
+    assert "./job server" in await chat.command("!status")
+    assert await chat.command("!stop") == "Ended: the command `./job server`."
+
+
+async def test_a_stop_of_a_request_ends_its_subagent_and_spares_a_server(chain, chat):
+    await chat.ask(in_background(chain.agent, "./job dev") + " THEN{{one}}")
+    await chat.final("one")
+    await chat.ask(in_subagent(chain.agent, "./job helper") + " THEN{{two}} HOLD{{never}}")
+    await chain.wait_for_job("helper")
+    await chat.ask("!stop")
+    await chat.final("A further `!stop` ends")
+    assert "./job dev" in await chat.command("!stop")
+    await chain.assert_still()
+
+
+@pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
+async def test_a_kill_between_two_calls_is_retried(chain, chat, victim):
+    await chat.ask(f"RUN{{{{echo {victim}}}}} THEN{{{{all done}}}} HOLD{{{{{victim}}}}}")
+    marks = chain.lab.root / "channels"
+    await until_true(lambda: list(marks.glob("work-*/*/*.settled.txt")), PATIENCE_S, "the mark")
+    await chain.kill_part(victim)
+    await chat.sees("I will continue")
+    await chat.command("!stop")
+
+
+@pytest.mark.parametrize("kind", [in_background, in_subagent])
+@pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
+async def test_nothing_is_called_finished_without_its_marker(chain, chat, rng, kind, victim):
+    """A kill comes at a seeded moment: in the request, or after it, while the work goes on."""
+    name = f"{kind.__name__}-{victim}"
+    hold = rng.choice(["HOLD{{never}}", ""])
+    await chat.ask(f"WORD-{victim} {kind(chain.agent, f'./job {name}')} THEN{{{{soon}}}} {hold}")
+    await chain.wait_for_job(name)
+    await at(time.monotonic() + rng.uniform(0, 4))
+    await chain.kill_part(victim)
+    notice = (await chat.final(STARTED))["body"]
+    assert "Finished" not in notice
+    assert "I will continue" not in notice
+    assert not (chain.lab.work / f"{name}.done").exists()
+    await chat.ask(f"go on after {name}")
+    await chat.final(f"remembered: {victim}")
+    assert STARTED in chain.lab.read_notes(f"go on after {name}")
+
+
+async def test_a_limit_in_a_turn_of_its_own_is_a_failure(chain, chat):
+    if chain.agent == "claude":
+        await chat.ask(in_background("claude", "./job suite") + " THEN{{I will push}}")
+    else:
+        await chat.ask("/goal DELAY3000 SAY{{I will push}}")
+    await chat.sees("I will push")
+    with chain.lab.usage_limit(time.time() + 3600):
+        (chain.lab.work / "suite.go").touch()
+        await chat.final("limit is reached")
+    assert not chat.posts("hit your")
+
+
+async def test_a_wakeup_fires_or_is_refused_at_once(chain, chat):
+    if chain.agent == "codex":
+        return  # it has no timers
+    durable = call("CronCreate", cron="* * * * *", prompt="tick", durable=True)
+    await chat.ask(durable)
+    await chat.final("no durable timers")
+    wakeup = call("ScheduleWakeup", delaySeconds=60, prompt="SAY{{awake}}", reason="test")
+    await chat.ask(wakeup + " THEN{{later}}")
+    await chat.final("later")
+    assert "a timer" in await chat.command("!status")
+    await chat.person.until(lambda: chat.posts("awake"), "the timer", 180)
+    assert await chat.command("!status") == "No open requests in this room."
+
+    await chat.ask(call("CronCreate", cron="0 0 1 6 *", prompt="tick"))
+    await chat.final("will not fire, because background work ends 4 hours after")
+    await chat.command("!stop")
+    await chat.ask(wakeup)
+    await chat.final("will not fire, because timers are off")
