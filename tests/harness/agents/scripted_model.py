@@ -99,6 +99,8 @@ def transcript(body):
 
 def is_reminder(text):
     """Claude Code's own context. The end of a background command is a prompt of its own."""
+    if text.startswith('<codex_internal_context source="goal">'):  # it follows the objective
+        return True
     return text.startswith("<system-reminder>") and "<task-notification>" not in text
 
 
