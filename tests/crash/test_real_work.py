@@ -9,14 +9,17 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from corral.bridge.intake.retries import GO_ON
+from corral.bridge.worker.steps import SILENT
 from corral.cowboy.runner.acp.output.work_log import STARTED
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE
-from tests.crash.test_chain_acp import GHOST, Room
+from tests.crash.test_chain_acp import GHOST
+from tests.crash.test_chain_work import Chat
 from tests.crash.test_real_agents import PRESETS, share_channels
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command
-from tests.harness.bridge.nio_person import NioPerson, shown
+from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(900)]
@@ -100,21 +103,6 @@ class WorkChain(ChainStack):
             assert self.kill_agents(PROGRAM_ARGUMENTS[self.agent] if is_program else b"-acp")
 
 
-class Chat(Room):
-    async def command(self, text):
-        """Return the reply to a command of the bridge."""
-        event_id = await self.ask(text)
-
-        def find():
-            for one in self.person.messages(self.id, GHOST):
-                target = one["content"].get("m.relates_to", {}).get("m.in_reply_to", {})
-                if target.get("event_id") == event_id:
-                    return shown(one)["body"]
-            return None
-
-        return await self.person.until(find, f"the reply to {text}")
-
-
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=["claude", "codex"])
 async def chain(request):
     with AgentLab() as lab:
@@ -142,10 +130,10 @@ async def test_each_kind_of_work_is_listed_and_stays_stopped(chain, chat):
         await chat.ask(in_subagent(agent, "./job sub") + " THEN{{two}}")
         await chain.wait_for_job("sub")
         await chat.final("two")
-        await chat.ask("/goal DELAY3000 SAY{{pursuing}}")
+        await chat.ask("/goal pass the tests")
         await chat.sees("pursuing")
         await until_true(lambda: len(chain.lab.prompts("pursuing")) > 2, PATIENCE_S, "own turns")
-        names = ["the command `./job slow`", "the subagent `helper`", "the goal `DELAY3000"]
+        names = ["the command `./job slow`", "the subagent `helper`", "the goal `pass the tests`"]
 
     status = await chat.command("!status")
     stopped = await chat.command("stop")
@@ -165,10 +153,10 @@ async def test_new_ends_goals_and_timers_but_no_command(chain, chat):
     await chat.ask(in_background(chain.agent, "./job server") + " THEN{{one}}")
     await chat.final("one")
     if chain.agent == "claude":
-        await chat.ask(call("CronCreate", cron="* * * * *", prompt="tick") + " THEN{{two}}")
+        await chat.ask(call("CronCreate", cron="* * * * *", prompt="tick"))
     else:
-        await chat.ask("/goal DELAY3000 SAY{{two}}")
-    await chat.sees("two")
+        await chat.ask(call("create_goal", objective="pass the tests"))
+    await chat.final("Every minute" if chain.agent == "claude" else "tool result")
     await chat.ask("!new")
     assert "job" not in (await chat.final("Ended: the"))["body"]
     requests, ticks = chain.observe()
@@ -221,14 +209,34 @@ async def test_nothing_is_called_finished_without_its_marker(chain, chat, rng, k
 
 async def test_a_limit_in_a_turn_of_its_own_is_a_failure(chain, chat):
     if chain.agent == "claude":
-        await chat.ask(in_background("claude", "./job suite") + " THEN{{I will push}}")
+        await chat.ask(in_background("claude", "./job suite") + " THEN{{pursuing}}")
     else:
-        await chat.ask("/goal DELAY3000 SAY{{I will push}}")
-    await chat.sees("I will push")
+        await chat.ask("/goal pass the tests")
+    await chat.sees("pursuing")
     with chain.lab.usage_limit(time.time() + 3600):
         (chain.lab.work / "suite.go").touch()
         await chat.final("limit is reached")
     assert not chat.posts("hit your")
+    assert chat.posts("I will continue on")
+    await chat.ask("!retry")
+    await until_true(lambda: chain.lab.prompts(GO_ON), PATIENCE_S, "the retry")
+
+
+async def test_the_progress_message_says_how_long_opencode_has_been_silent():
+    with AgentLab() as lab:
+        async with (
+            WorkChain(lab, "opencode") as chain,
+            NioPerson(chain.person.url, "ann") as person,
+        ):
+            chat = Chat(person, await person.room(GHOST))
+            await chat.ask("HTTP429 AFTER7200")
+            await person.say(await person.room(GHOST), "HTTP429 AFTER7200")  # in a direct chat
+
+            def count_notices():
+                events = [one for room in person.timeline.values() for one in room]
+                return sum(SILENT in str(one["content"].get("body")) for one in events) >= 2
+
+            await person.until(count_notices, "both progress messages", 120)
 
 
 async def test_a_wakeup_fires_or_is_refused_at_once(chain, chat):

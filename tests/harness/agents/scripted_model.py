@@ -15,6 +15,7 @@ Directives in the newest user message select the response:
 | `BREAK{{text}}`      | the first time, stream the text and close the connection        |
 | `DELAY200`           | wait 200 ms first                                               |
 | `HTTP400`            | fail with that status; with a tool call, after its result       |
+| `AFTER60`            | that failure's `Retry-After`                                    |
 | `REVIEW{{allow}}`    | the outcome of Codex's automatic review: `allow` or `deny`      |
 | `ERROR{{text}}`      | the message of that failure                                     |
 | `CODE{{code}}`       | its code                                                        |
@@ -55,6 +56,8 @@ const result = name ? await tools[name](input) : `no tool ${suffix} among ${name
 text(result.output ?? result);
 """
 GEMINI_ROUTING = json.dumps({"complexity_reasoning": "Scripted", "complexity_score": 1})
+GOAL_START = '<codex_internal_context source="goal">'
+GOAL_TURN = "DELAY2000 SAY{{pursuing the goal}}"  # stands in for Codex's prompt in each such turn
 BROKEN_PROMPTS = set()
 
 
@@ -75,9 +78,7 @@ def transcript(body):
     """Yield (role, text) for each message of a request to any of the four APIs."""
     for message in body.get("messages") or body.get("input") or body.get("contents") or ():
         role = message.get("role")
-        if message.get("name") == "goal_objective":  # Codex sends it with each turn for a goal
-            yield "user", message["output"]
-        elif "call_id" in message and "output" in message:
+        if "call_id" in message and "output" in message:
             output = json.dumps(message["output"])
             running = re.search(r"Script running with cell ID (\w+)", output)
             yield ("running script", running[1]) if running else ("tool", output)
@@ -94,13 +95,11 @@ def transcript(body):
                     yield "tool", json.dumps(part.get("functionResponse") or part.get("content"))
             texts = [part["text"] for part in parts if "text" in part]
             if written := [text for text in texts if not is_reminder(text)]:
-                yield role, written[-1]
+                yield role, GOAL_TURN if written[-1].startswith(GOAL_START) else written[-1]
 
 
 def is_reminder(text):
     """Claude Code's own context. The end of a background command is a prompt of its own."""
-    if text.startswith('<codex_internal_context source="goal">'):  # it follows the objective
-        return True
     return text.startswith("<system-reminder>") and "<task-notification>" not in text
 
 
@@ -351,7 +350,8 @@ class Handler(BaseHTTPRequestHandler):
             error = {"type": "invalid_request_error", "message": message}
             if code := argument("CODE", prompt):
                 error["code"] = code
-            self.send_json({"type": "error", "error": error}, status)
+            headers = [("Retry-After", str(after))] if (after := number("AFTER", prompt)) else []
+            self.send_json({"type": "error", "error": error}, status, headers)
         elif role == "tool" and call:
             self.respond(call, body)
         elif role == "tool" and (conclusion := argument("THEN", prompt)):

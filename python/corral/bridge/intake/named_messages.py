@@ -21,6 +21,9 @@ async def list_messages(store: Conversations, lookups: Lookups, notice: Any) -> 
     deadline = asyncio.get_running_loop().time() + READ_TIMEOUT_S
     lines = []
     for job in await store.read_requests(notice["named_jobs"]):
+        if job["is_own_turn"]:
+            lines.append("- what the agent was doing when it failed")
+            continue
         asker = Mention(
             event_id="",
             room_id=job["room_id"],

@@ -315,6 +315,10 @@ async def repeat_job(batch: Batch, command: Mention, job: Any, asked_ms: int) ->
     """Return the request that repeats `job`, if its messages can be read and may run now."""
     if not job:
         return Refusal(command, Reason.NOTHING_TO_RETRY)
+    if job["is_own_turn"]:
+        request = retries.continue_own_turn(command, job)
+        refusal = batch.policy.access_refusal(request.sender, request.room_id, request.ghost)
+        return Refusal(command, refusal) if refusal else request
     parts = []
     for original in await retries.read_messages(batch, command, job, asked_ms):
         part = await _compose_again(batch, original, job["ghost"])

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.chat import keywords
@@ -14,6 +14,24 @@ from corral.bridge.intake.visibility import Reader
 from corral.bridge.limits import FILES_MAX, PROMPT_SAFE_BYTES, RoomRules
 from corral.bridge.matrix.fields import as_dict
 from corral.core.chat.spelling import correct_spelling
+
+GO_ON: Final = (
+    "An error has interrupted what you were doing after your last reply. Go on from there, and do "
+    "not repeat what is done."
+)
+
+
+def continue_own_turn(command: Mention, job: Any) -> Mention:
+    """Return the retry of a turn that the agent started by itself, which repeats no message."""
+    return replace(
+        command,
+        ghost=job["ghost"],
+        text=GO_ON,
+        attachments=(),
+        context_key=job["context_key"],
+        retry_of=job["job_id"],
+        is_command=False,
+    )
 
 
 async def read_messages(batch: Batch, command: Mention, job: Any, asked_ms: int) -> list[Facts]:

@@ -137,6 +137,11 @@ class Job:
         return self.rules.has_event
 
     @property
+    def may_be_retried(self) -> bool:
+        """Whether its sender can send `!retry`, if it fails in a way that allows that."""
+        return self.has_event or (self.origin is Origin.LATE and bool(self.sender))
+
+    @property
     def terminal(self) -> bool:
         return self.state in TERMINAL
 

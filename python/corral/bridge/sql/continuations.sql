@@ -11,6 +11,7 @@ obstacles AS (
         WHEN d.canceled_by IS NOT NULL THEN 'stopped'
         WHEN d.created_at < (SELECT restored_at FROM bridge_storage) THEN 'restored'
         WHEN strpos(d.context_key, E'\n') > 0 OR later.moves THEN 'moved'
+        WHEN d.origin = 'late' AND NOT bridge_is_current(d) THEN 'moved'
         WHEN later.overtakes THEN 'overtaken'
         END AS obstacle
       FROM failed JOIN bridge_delegations AS d USING (job_id),

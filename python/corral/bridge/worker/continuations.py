@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from corral.bridge import ports
 from corral.bridge.chat.continuation_rules import AFTER_KILL, choose_time
-from corral.bridge.domain import Origin
 from corral.bridge.ledger.schedules import continuations
 from corral.bridge.worker.context import JobRun
 from corral.core.chat.grammar import Kind
@@ -24,7 +23,7 @@ async def plan_continuation(run: JobRun, view: ports.TaskView) -> Continuation |
     """Return None if the failing job waits for its sender."""
     job = run.job
     failure = view.failure
-    is_own_request = job.origin is Origin.MESSAGE and job.summary.kind is not Kind.COMMAND
+    is_own_request = job.may_be_retried and job.summary.kind is not Kind.COMMAND
     if failure is None or not is_own_request or job.held:
         return None
     due_at = choose_time(view.notice, failure, job.continuations, datetime.now(UTC))

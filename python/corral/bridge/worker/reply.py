@@ -221,7 +221,7 @@ def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
 
 def _compose_retry_offer(job: Job, reason: Reason) -> str:
     """Return the sentences about `!retry` and possible partial work, or "" if none apply."""
-    if not job.retryable or not job.has_event:
+    if not job.retryable or not job.may_be_retried:
         return ""
     if reason is not Reason.RUN_FAILED:
         return RETRY_OFFER

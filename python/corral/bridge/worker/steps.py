@@ -13,6 +13,7 @@ from corral.core.wire.status_facts import Todo
 
 STEP_MAX_CHARS: Final = 200
 SILENT_AFTER_S: Final = 50.0  # under a minute, so that the first progress message can say it
+SILENCE_STEPS_MIN: Final = (2, 5, 10, 20, 30, 45)
 SILENT: Final = "The agent has reported nothing since"
 
 
@@ -64,8 +65,18 @@ class Silence:
             self._is_reporting = view.reports_progress
         elif view.text.strip() or view.artifacts or view.todo:
             self._is_reporting = True
-        if not self._is_reporting or (now - self._since).total_seconds() < SILENT_AFTER_S:
+        silent_s = (now - self._since).total_seconds()
+        if not self._is_reporting or silent_s < SILENT_AFTER_S:
             return ""
         limits = await run.read_schedule_limits()
         zone = await asyncio.to_thread(find_zone, limits.time_zone)
-        return f"{SILENT} {self._since.astimezone(zone):%H:%M %Z}."
+        return f"{SILENT} {self._since.astimezone(zone):%H:%M %Z}, {_format_silence(silent_s)}."
+
+
+def _format_silence(silent_s: float) -> str:
+    """Each new value costs an edit, so the steps grow."""
+    hours, minutes = divmod(int(silent_s / 60), 60)
+    if hours:
+        return "for over an hour" if hours == 1 else f"for over {hours} hours"
+    passed = [step for step in SILENCE_STEPS_MIN if step <= minutes]
+    return f"for over {passed[-1]} minutes" if passed else "for about a minute"

@@ -23,7 +23,7 @@ async def explain_reset(run: JobRun, notice: str, resets_at_ms: int, outlook: st
     cause = cause.replace(format_reset(reset), local)
     if outlook:
         cause += f"\n\n{outlook}"
-    elif run.job.has_event and limits.per_user_max:
+    elif run.job.may_be_retried and limits.per_user_max:
         when = await asyncio.to_thread(format_when, reset, limits.time_zone)
         cause += f"\n\nTo continue then, send `!retry {when}`."
     return cause + newline + rest

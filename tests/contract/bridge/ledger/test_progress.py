@@ -117,7 +117,9 @@ async def test_silence_is_named_until_it_ends(chat, status, monkeypatch, room):
     status["reports_progress"] = True
     await chat.start(**FAST, time_zone="Asia/Tokyo")
     await chat.write("@scout task inf done", room=room)
-    assert (await chat.wait_for_post(steps.SILENT, room))["content"]["body"].endswith(" JST.")
+    assert (await chat.wait_for_post(steps.SILENT, room))["content"]["body"].endswith(
+        " JST, for about a minute."
+    )
     seen = len(chat.server.events)
     status["status_time"] = "later"
     edits = await chat.wait_for(lambda: chat.server.timeline(room, seen), "an edit")

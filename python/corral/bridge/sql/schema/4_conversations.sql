@@ -84,3 +84,10 @@ CREATE TABLE bridge_room_names (
     name    text,
     read_at timestamptz NOT NULL DEFAULT statement_timestamp()
 );
+
+-- Whether a job's conversation is still the one that a new message in its place would continue.
+CREATE FUNCTION bridge_is_current(job bridge_delegations) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (SELECT FROM bridge_contexts
+                    WHERE (room_id, ghost, context_id)
+                          = (coalesce(job.context_key, job.room_id), job.ghost, job.context_id))
+$$;

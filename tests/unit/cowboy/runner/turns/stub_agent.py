@@ -14,6 +14,8 @@ Each line of a prompt is one step:
     tool KIND PATH   report a completed tool call
     fail KIND PATH   report a failed one
     update JSON      send this update
+    notify NAME JSON send this notification
+    sync             wait until the client has read everything so far
     sh COMMAND       reply with the command's output
     at-exit COMMAND  run the command when the agent stops
     enter MODE       change the mode unasked
@@ -29,6 +31,7 @@ With the argument `claude-agent-acp`, it keeps its prompts where Claude does, an
 them. A session that is reopened is then in the mode `yolo`. Its terminal program is a shell.
 A second argument is the version that it reports. With `AUTO_MODE` set, it has Claude's modes and
 two models. The model `small` lacks the mode `auto`, which it then `replaces` or `refuses`.
+With `PROGRAM` set, it starts a process with that argument, as an adapter starts its program.
 """
 
 import atexit
@@ -78,7 +81,11 @@ def ask_async(title):
     schema = {"properties": {"q": field, "q_note": {}}}
     params = {"requestedSchema": schema, "_meta": {"codex": {"delivery": "async"}}}
     send(id=title, method="elicitation/create", params=params)
-    send(id="sync", method="_unknown", params={})  # so that the form has arrived
+    sync()  # so that the form has arrived
+
+
+def sync():
+    send(id="sync", method="_unknown", params={})
     receive("id", "sync")
 
 
@@ -144,6 +151,11 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
         case "update":
             fields = json.loads(rest)
             update(fields.pop("sessionUpdate"), **fields)
+        case "notify":
+            method, _, fields = rest.partition(" ")
+            send(method=method, params={"sessionId": session["sessionId"], **json.loads(fields)})
+        case "sync":
+            sync()
         case "sh":
             with os.popen(rest) as output:  # noqa: S605
                 say(output.read().strip())
@@ -204,7 +216,7 @@ def set_option(request):
     send(id=request["id"], result={"configOptions": list_options()})
 
 
-def handle(request):
+def handle(request):  # noqa: PLR0912  a branch for each method
     params = request.get("params")
     match request.get("method"):
         case "initialize":
@@ -239,6 +251,10 @@ def handle(request):
                     extend_history(session["history"])
             modes = {"currentModeId": mode, "availableModes": [{"id": one} for one in MODES]}
             send(id=request["id"], result={"sessionId": session["sessionId"], "modes": modes})
+        case "_session/goal":
+            with open(os.environ["DECISIONS"], "a") as log:  # noqa: PTH123
+                log.write(f"goal-{params['action']}\n")
+            send(id=request["id"], result={})
         case "session/set_mode":
             session["mode"] = params["modeId"]
             send(id=request["id"], result={})
@@ -260,5 +276,9 @@ if __name__ == "__main__":
         session["sessionId"] = sys.argv[-1]
         variables = {**os.environ, "SESSION": extend_history(""), "PS1": "stub> "}
         os.execve("/bin/sh", ["sh"], variables)
+    if "PROGRAM" in os.environ:
+        words = [sys.executable, "-IS", "-c", "import time; time.sleep(600)", os.environ["PROGRAM"]]
+        quiet = [(os.POSIX_SPAWN_OPEN, fd, os.devnull, os.O_RDWR, 0) for fd in range(3)]
+        session["program"] = os.posix_spawn(words[0], words, os.environ, file_actions=quiet)
     while True:
         handle(receive("jsonrpc", "2.0"))

@@ -89,7 +89,10 @@ class SessionOpener:
     async def _fork(self, parent: str, capabilities: dict[str, Any], **extra: object) -> str:
         if as_object(capabilities.get("sessionCapabilities")).get("fork") is None:
             raise AgentError(RunOutcome.START_FAILED, CANNOT_FORK)
-        response = await self.call("session/fork", sessionId=parent, **self.params, **extra)
+        params = {**self.params, **extra}
+        if "_meta" in extra:
+            params["_meta"] = as_object(self.params.get("_meta")) | as_object(extra["_meta"])
+        response = await self.call("session/fork", sessionId=parent, **params)
         forked = str(response.get("sessionId"))
         if forked == parent or not self.is_stored(forked):
             raise AgentError(RunOutcome.START_FAILED, CANNOT_FORK)
