@@ -1,5 +1,6 @@
 """Background work is seen and stopped from a room, by the right people, whatever is killed."""
 
+import time
 import uuid
 
 import pytest
@@ -7,21 +8,30 @@ import pytest_asyncio
 
 from corral.bridge import crashpoints
 from corral.bridge.background import texts
+from corral.bridge.intake.retries import GO_ON
 from corral.cowboy.runner.acp.work.work_run import STOPPED
 from corral.local.servers.wait import until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY, SOURCE
 from tests.crash.test_chain_acp import GHOST, Room
-from tests.crash.test_chain_continuations import query
+from tests.crash.test_chain_continuations import make_due, query
 from tests.crash.test_chain_steering import StubChain
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import NioPerson, ok, shown
 from tests.harness.chain.stack import PATIENCE_S
-from tests.unit.cowboy.runner.turns.test_background_work import CLAUDE, SLEEP, TIMER, run_call
+from tests.unit.cowboy.runner.turns.test_background_work import (
+    CLAUDE,
+    SLEEP,
+    TIMER,
+    run_call,
+    sdk_message,
+    update,
+)
 from tests.unit.cowboy.runner.turns.test_stops import is_alive
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
+IDLE = sdk_message(subtype="session_state_changed", state="idle")
 NOTHING = "You have no open request to cancel here."
 
 
@@ -51,7 +61,7 @@ class WorkChain(StubChain):
     def configure_runner(self):
         runner = super().configure_runner(CLAUDE)
         runner["environment"]["CONTINUE"] = str(self.gate)
-        return runner
+        return runner | {"auto_continue": True}
 
     def _edit(self, sources):
         super()._edit(sources)
@@ -68,7 +78,9 @@ async def chain():
 @pytest_asyncio.fixture(loop_scope="module")
 async def chat(chain):
     async with NioPerson(chain.person.url, "ann") as person:
-        yield Chat(person, await person.room(GHOST))
+        made = Chat(person, await person.room(GHOST))
+        yield made
+        print(*(post["body"][:400] for post in made.posts("")), sep="\n---\n")  # noqa: T201
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -148,8 +160,10 @@ async def test_a_stop_that_kills_the_runner_is_not_called_done(chain, chat):
 
 @pytest.mark.parametrize("victim", [GATEWAY, DAEMON])
 async def test_new_ends_a_timer_once_a_killed_service_is_back(chain, chat, victim):
-    await chat.ask(f"{TIMER}\nset")
+    await chat.ask(f"{TIMER}\nset\nend\ntick\n{IDLE}")
     await chat.final("set")
+    await chain.open_gate()
+    await chat.final("tick")
     await chain.kill(victim)
     await chat.command("!new")
     assert "has not responded" in await chat.command("!status")
@@ -167,8 +181,35 @@ async def test_a_former_direct_chats_command_is_not_shown_to_a_guest(chain, chat
         assert await chat.command("!stop") == "Ended: a command."
 
 
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("step", ["!retry", "wait", "write", "!new"])
+async def test_a_turn_of_its_own_goes_on_after_a_limit(chain, chat, step):
+    limit = {"status": "rejected", "resetsAt": int(time.time()) + 3600}
+    usage = update("usage_update", _meta={"_claude/rateLimit": limit})
+    failure = sdk_message(type="result", is_error=True, result="You've hit your limit")
+    first = uuid.uuid4().hex
+    await chat.ask(f"{first}\nend\n{usage}\n{failure}")
+    await chat.final(first)
+    if step == "!new":
+        await chat.command("!new")
+    await chain.open_gate()
+    notice = (await chat.final("usage limit is reached"))["body"]
+    assert ("I will continue on" in notice) == (step != "!new")
+
+    if step == "!new":
+        await chat.ask("!retry")
+        await chat.sees("nothing to retry")
+    elif step == "write":
+        await chat.ask("never mind")
+        await chat.sees("a later request has followed it")
+    else:
+        await (chat.ask(step) if step == "!retry" else make_due(chain))
+        await chat.final(GO_ON)
+    assert chain.count_inputs(first) == 1
+
+
 async def test_turns_of_its_own_stop_when_their_owner_leaves(chain, chat, guest):
-    pid = await guest.serve("serve", "end", "report")
+    pid = await guest.serve("serve", "end", "report", IDLE)
     ok(await guest.person.client.room_leave(chat.id))
     await chain.open_gate()
     await chat.final("someone who has lost access")
@@ -176,7 +217,7 @@ async def test_turns_of_its_own_stop_when_their_owner_leaves(chain, chat, guest)
 
 
 async def test_turns_of_its_own_stop_at_a_budget_and_work_at_a_loss_of_access(chain, chat):
-    pid = await chat.serve("serve", "end", "report")
+    pid = await chat.serve("serve", "end", "report", IDLE)
     await query(chain, "DELETE FROM bridge_usage")
     await chain.restart_bridge(unprompted_budget={"runs": 1})
     await chain.open_gate()

@@ -158,7 +158,7 @@ async def test_new_ends_goals_and_timers_but_no_command(chain, chat):
         await chat.ask(call("create_goal", objective="pass the tests"))
     await chat.final("Every minute" if chain.agent == "claude" else "tool result")
     await chat.ask("!new")
-    assert "job" not in (await chat.final("Ended: the"))["body"]
+    assert "job" not in (await chat.final("Ended: "))["body"]
     requests, ticks = chain.observe()
     await at(time.monotonic() + STILL_S)
     assert chain.observe()[0] == requests

@@ -17,8 +17,7 @@ NOT_YOURS: Final = "Only its owner or a room's admin can stop the background wor
 TIMERS_OFF: Final = "For later work, use `!schedule`."
 _HEADINGS: Final = {
     Fate.ENDED: "Ended",
-    Fate.DEFERRED: "Ends with the running request",
-    Fate.SHARED: "Not ended, because other work would end with it",
+    Fate.DEFERRED: "Goes on until other work in the same process has ended",
     Fate.RUNNING: "Could not be ended, and may still run",
 }
 

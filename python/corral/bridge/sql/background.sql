@@ -6,7 +6,8 @@
 WITH recent AS (
     SELECT ghost, context_id, max(seq) AS seq, min(created_at) AS began_at,
            (array_agg(coalesce(context_key, room_id) ORDER BY seq))[1] AS key,
-           bool_or(split_part(context_key, E'\n', 2) = job_id) IS TRUE AS is_isolated
+           bool_or(origin <> 'late' AND split_part(context_key, E'\n', 2) = job_id) IS TRUE
+               AS is_isolated
       FROM bridge_delegations
      WHERE coalesce(moved_to, room_id) = $1 AND context_id IS NOT NULL
        AND created_at > statement_timestamp() - interval '8 days'

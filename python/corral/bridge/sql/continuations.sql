@@ -10,8 +10,7 @@ obstacles AS (
         WHEN d.retried_by IS NOT NULL THEN 'retried'
         WHEN d.canceled_by IS NOT NULL THEN 'stopped'
         WHEN d.created_at < (SELECT restored_at FROM bridge_storage) THEN 'restored'
-        WHEN strpos(d.context_key, E'\n') > 0 OR later.moves THEN 'moved'
-        WHEN d.origin = 'late' AND NOT bridge_is_current(d) THEN 'moved'
+        WHEN strpos(bridge_conversation_key(d), E'\n') > 0 OR later.moves THEN 'moved'
         WHEN later.overtakes THEN 'overtaken'
         END AS obstacle
       FROM failed JOIN bridge_delegations AS d USING (job_id),
@@ -25,7 +24,7 @@ obstacles AS (
                           END) AS overtakes
                  FROM bridge_delegations AS l
                 WHERE l.seq > d.seq AND l.ghost = d.ghost AND l.origin <> 'late'
-                  AND coalesce(l.context_key, l.room_id) IN (coalesce(d.context_key, d.room_id), d.moved_to)
+                  AND coalesce(l.context_key, l.room_id) IN (bridge_conversation_key(d), d.moved_to)
                   AND l.start_by_ms IS NULL AND (l.reason IS NULL OR l.reason <> ALL ($2::text[]))
            ) AS later
 )
@@ -70,8 +69,10 @@ RETURNING true;
 -- The job $1, if its notice is in the room and still holds.
 SELECT primary_event_id AS event_id, coalesce(moved_to, room_id) AS room_id, ghost, sender, plain,
        CASE WHEN moved_to IS NULL THEN thread_root END AS thread_root,
-       CASE WHEN moved_to IS NULL THEN context_key END AS context_key, continue_at
-  FROM bridge_delegations
+       CASE WHEN moved_to IS NOT NULL THEN NULL
+            WHEN origin = 'late' THEN nullif(bridge_conversation_key(d), room_id)
+            ELSE context_key END AS context_key, continue_at
+  FROM bridge_delegations AS d
  WHERE job_id = $1 AND continue_at IS NOT NULL AND retried_by IS NULL AND primary_event_id IS NOT NULL
    AND reason IN ('run_failed', 'task_interrupted');
 

@@ -100,7 +100,8 @@ SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.
                        || ARRAY(SELECT event_id FROM notices WHERE d.job_id = ANY (named_jobs))
                        AS events) AS own
  WHERE d.sender = $1 AND coalesce(d.moved_to, d.room_id) = $2
-   AND (d.origin = 'message' OR d.origin = 'late' AND d.retryable AND bridge_is_current(d))
+   AND (d.origin = 'message'
+        OR d.origin = 'late' AND d.retryable AND strpos(bridge_conversation_key(d), E'\n') = 0)
    AND d.ghost = coalesce($3, d.ghost)
    AND (d.terminal_at IS NULL OR d.terminal_at > statement_timestamp() - interval '24 hours'
         OR d.job_id IN (SELECT unnest(retry_job || retry_with) FROM bridge_schedules
@@ -118,7 +119,7 @@ SELECT retry_job || retry_with FROM bridge_schedules
 -- The jobs $1 in order, each with the ids of its messages. A retry may have corrections of its own.
 -- `is_own_turn`: the request began as a turn that the agent started by itself, and has no message.
 SELECT d.job_id, d.ghost, d.retried_by, first.room_id, first.origin = 'late' AS is_own_turn,
-       split_part(first.context_key, E'\n', 1) AS context_key,
+       nullif(split_part(first.context_key, E'\n', 1), first.room_id) AS context_key,
        coalesce(d.retry_events,
                 first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
                                          WHERE merged_into = first.job_id ORDER BY seq))

@@ -103,7 +103,7 @@ CANCEL: Final = Command(
     follows=Follows.ANYTHING,
     group=Group.BASICS,
     usage="`stop` or `!stop`",
-    help="stop your request",
+    help="stop your request, or else your background work",
 )
 NEW: Final = Command(
     spellings=("!new",),

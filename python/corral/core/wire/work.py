@@ -37,8 +37,7 @@ class Action(StrEnum):
 class Fate(StrEnum):
     RUNNING = "running"
     ENDED = "ended"
-    DEFERRED = "deferred"  # it ends with the request that is running in its conversation
-    SHARED = "shared"  # it could be ended only together with other work
+    DEFERRED = "deferred"  # it ends as soon as no other work would end with it
 
 
 class Query(NamedTuple):

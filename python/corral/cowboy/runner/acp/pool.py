@@ -214,8 +214,12 @@ class Pool:
             self._set_timer(conversation)
             if self._is_idle(conversation):
                 conversation.workplace.uploads.trim()
-            if doomed := [item for item in conversation.account.items if item.is_doomed]:
-                self._start_task(self.end_work(conversation, doomed))
+            self._end_doomed(conversation)
+
+    def _end_doomed(self, conversation: Conversation) -> None:
+        doomed = [item for item in conversation.account.items if item.is_doomed]
+        if doomed and conversation.stopper.choose_method(doomed) is not Method.IN_PLACE:
+            self._start_task(self.end_work(conversation, doomed))
 
     async def end_work(self, conversation: Conversation, chosen: list[Item]) -> dict[Item, Fate]:
         """End some of a conversation's background work, and spare the rest."""
@@ -527,6 +531,7 @@ class Pool:
             self.retire(conversation, f"its limit is {after}; see background_timeout_s")
         else:
             self._set_timer(conversation)
+            self._end_doomed(conversation)
 
     def _on_activity(self, conversation: Conversation) -> None:
         if conversation in self._unclaimed:

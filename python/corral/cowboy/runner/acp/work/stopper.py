@@ -97,7 +97,7 @@ class Stopper:
         return Method.IN_PLACE
 
     async def end_in_place(self, chosen: Collection[Item], *, is_busy: bool) -> dict[Item, Fate]:
-        """If a request `is_busy`, what cannot end without disturbing it ends after it."""
+        """What cannot end without other work, or without a request that `is_busy`, is doomed."""
         kinds = {item.kind for item in chosen}
         if WorkKind.GOAL in kinds and self._connection.vendor.pursues_goals_alone:
             await self.end_goal()
@@ -111,13 +111,11 @@ class Stopper:
 
         fates = {}
         for item in chosen:
-            item.is_doomed = is_busy and item.kind is not WorkKind.COMMAND
+            item.is_doomed = item.kind in (WorkKind.SUBAGENT, WorkKind.TIMER)
             if item not in self._account.items:
                 fates[item] = Fate.ENDED
-            elif item.kind is WorkKind.COMMAND:
-                fates[item] = Fate.RUNNING
             else:
-                fates[item] = Fate.DEFERRED if is_busy else Fate.SHARED
+                fates[item] = Fate.DEFERRED if item.is_doomed else Fate.RUNNING
         return fates
 
     async def _end_commands(self, items: Collection[Item]) -> None:
