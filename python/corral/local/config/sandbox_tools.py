@@ -34,7 +34,7 @@ def add_tools(
     for key in TOOL_KEYS:
         if not table[key]:
             del table[key]
-    shown = [Path(os.path.realpath(path)) for path in (*SYSTEM, *tools.paths, *readable)]
+    shown = [Path(os.path.realpath(path)) for path in (*SYSTEM, *tools.paths, *map(Path, readable))]
     for line in _describe_tools(tools, shown):
         print(printable(line), file=sys.stderr, flush=True)
 

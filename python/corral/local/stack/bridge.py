@@ -78,6 +78,7 @@ _PORT_FACTS: Final = ("synapse_port", "agent_port", "bridge_port")
 _DAMAGED: Final = (
     asyncpg.InvalidCatalogNameError,
     asyncpg.InternalServerError,
+    asyncpg.InvalidParameterValueError,
     asyncpg.ObjectNotInPrerequisiteStateError,
     asyncpg.UndefinedFileError,
 )
@@ -345,7 +346,7 @@ class BridgeStack:
                 connection = await asyncpg.connect(self.postgres.dsn(database))
                 await connection.close()  # raises too, if the server has just died
         except _DAMAGED as error:
-            cause = " ".join(str(error).split())
+            cause = error.detail or error.message  # its hint may suggest `initdb`
             raise StorageError(
                 f"{self.postgres.data} is damaged: {cause}", hint=hints.explain_restore(self.base)
             ) from None
