@@ -164,6 +164,7 @@ async def _prepare_bridge(stack: BridgeStack, mode: Mode) -> None:
         await account_up.check_first_start(stack, is_service=mode.is_service)
     await PortWatch.from_stack(stack).wait_until_free()
     stack.known_databases = await asyncio.to_thread(stores.list_databases, stack.base)
+    await asyncio.to_thread(stores.remove_unfinished_homeserver, stack.base)
     await asyncio.to_thread(invitations.reset_if_new, stack)
     await asyncio.to_thread(stack.postgres.prepare, durable=True)
 

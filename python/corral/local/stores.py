@@ -6,15 +6,17 @@ and its loss stops only that agent (see `stack.daemon_faults`).
 """
 
 import os
+import sqlite3
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError
 from corral.core.redis import append_only
+from corral.core.sqlfiles import load_sql
 from corral.local import hints
 from corral.local.account_up import RECORD_FILE as ACCOUNTS_FILE
 from corral.local.config.file import FILE_NAME as CONFIG_FILE
@@ -77,6 +79,26 @@ def list_databases(directory: Path) -> list[str]:
     if CLUSTER not in _list_stores(directory):
         return []
     return ["bridge", SYNAPSE] if "postgres" in _list_homeservers(directory) else ["bridge"]
+
+
+def remove_unfinished_homeserver(directory: Path) -> None:
+    """Synapse creates its schema in several commits, and cannot resume that after a kill."""
+    database = directory / SYNAPSE_DATABASE
+    if SYNAPSE_DATABASE in _list_stores(directory) or files.describe_loss(database):
+        return
+    if _has_no_account(database):
+        for suffix in ("-wal", "-shm", "-journal", ""):
+            Path(f"{database}{suffix}").unlink(missing_ok=True)
+
+
+def _has_no_account(database: Path) -> bool:
+    """False if that is not certain."""
+    sql = load_sql("corral.local", "sql/stores.sql")
+    with suppress(sqlite3.Error), closing(sqlite3.connect(database)) as connection:
+        if not connection.execute(sql["synapse_users_table"]).fetchone():
+            return True
+        return not connection.execute(sql["synapse_user"]).fetchone()
+    return False
 
 
 def _check_header(database: Path) -> None:

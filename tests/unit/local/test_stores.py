@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -122,3 +124,15 @@ async def test_a_blocked_agent_is_named_with_its_ledger(tmp_path, monkeypatch, s
     socket = tmp_path / "run/scout/control.sock"
     problem = await daemon_faults.explain_blocked("scout", socket, tmp_path)
     assert (f"{tmp_path}/state/scout/ledger.db was lost" in problem) == (state == "blocked")
+
+
+@pytest.mark.parametrize("has_account", [False, True])
+def test_only_a_homeserver_without_accounts_is_set_up_again(tmp_path, has_account):
+    database = tmp_path / "synapse/synapse.db"
+    database.parent.mkdir()
+    with closing(sqlite3.connect(database, isolation_level=None)) as connection:
+        connection.execute("CREATE TABLE users (name)")
+        if has_account:
+            connection.execute("INSERT INTO users VALUES ('@you:corral.test')")
+    stores.remove_unfinished_homeserver(tmp_path)
+    assert database.exists() == has_account

@@ -61,6 +61,8 @@ async def _invite_once(stack: BridgeStack, ghosts: list[str], *, may_create: boo
     """A refusal is final, unlike an outage, which raises an error."""
     try:
         async with open_session(stack.base) as person:
+            if may_create:
+                await _free_alias(person)
             if room_id := await find_room(person):
                 members = await person.members(room_id)
                 for ghost in ghosts:
@@ -76,6 +78,17 @@ async def _invite_once(stack: BridgeStack, ghosts: list[str], *, may_create: boo
         if error.status >= SERVER_TROUBLE:
             raise
         _warn(error)
+
+
+async def _free_alias(person: Person) -> None:
+    """Synapse stores the alias first. After a kill, it can name a room that nobody has joined."""
+    if room_id := await find_room(person):
+        try:
+            await person.members(room_id)
+        except MatrixError as error:
+            if error.status != 403:
+                raise
+            await person.call("DELETE", f"/directory/room/{quote(room_alias(PERSON))}")
 
 
 def _warn(error: Exception) -> None:
