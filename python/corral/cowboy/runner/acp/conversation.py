@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from corral.core.chat.commands import NOT_RUN
 from corral.core.crashpoints import crashpoint
@@ -33,9 +32,8 @@ from corral.cowboy.runner.acp.shared_commands import CommandGuard
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
+from corral.cowboy.runner.acp.update_router import UpdateRouter
 from corral.cowboy.runner.acp.work.account import WorkAccount
-from corral.cowboy.runner.acp.work.items import Item
-from corral.cowboy.runner.acp.work.reactions import Reactions
 from corral.cowboy.runner.acp.work.record import WorkRecord
 from corral.cowboy.runner.acp.work.stopper import Stopper
 from corral.cowboy.runner.acp.workplace import Workplace
@@ -45,9 +43,7 @@ from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunOutcome
 from corral.cowboy.runner.spool import Spool
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.tasks import report_errors
-from corral.cowboy.vendors.default import Mark
-from corral.cowboy.vendors.registry import has_mark
-from corral.cowboy.vendors.work_signs import Sign, read_goal_command
+from corral.cowboy.vendors.work_signs import read_goal_command
 
 CANCEL_GRACE_S = 3.0
 COST_DELAY_MAX_S = 1.0  # for an agent that reports a cancelled prompt's cost after its response
@@ -102,12 +98,11 @@ class Conversation:
             plan, spool, self._new_transcript, self.take_cost_micros, self.account
         )
         self.stopper = Stopper(self.connection, self.session, self.account)
-        self._reactions = Reactions(self.connection, self.account, self.late, self.workplace)
+        self._router = UpdateRouter(self, self._plan_modes, partial(on_activity, self))
         self.channel_name: bytes | None = None  # as its producer knows it
         self.is_remnant = False  # its program was ended, and only commands remain
         self._is_stop_wanted = False  # so its end needs no notice
         self._failures = 0  # of consecutive prompts
-        self._interruption: asyncio.Task[None] | None = None
         self.changed = asyncio.Event()
         self.closing: asyncio.Task[None] | None = None
 
@@ -242,7 +237,7 @@ class Conversation:
         on_exit = partial(self._on_exit, self)
         async with self._starts.take_turn():
             await self.connection.start(
-                request, self._respond, self._route_update, on_exit, self._route_signs
+                request, self._respond, self._router.route_update, on_exit, self._router.route_signs
             )
         self.account.vendor = self.connection.vendor
 
@@ -274,7 +269,7 @@ class Conversation:
             transcript.remove_paragraph(form.echo)
         # A secret that is cut in two here would be redacted in neither part.
         if is_async(request) and not (self.current.is_running and transcript.may_end_in_secret):
-            question.explanation, question.files = self._take_transcript().build_explanation()
+            question.explanation, question.files = self.take_transcript().build_explanation()
         else:
             question.explanation = transcript.take_explanation()
         return question
@@ -349,25 +344,15 @@ class Conversation:
         if not prompt.has_stop_reason:
             return False
         await self.stopper.end_goal_after_cancel()
-        may_go_on = prompt.has_delegated or self._has_work_inside
+        may_go_on = prompt.has_delegated or self.account.has_work_inside
         if ends_commands and may_go_on and self.connection.can_restore:
             # Only the agent's exit ends its subagents and timers for certain. It stays if earlier
             # requests' work goes on, because that would end with it.
-            self._is_stop_wanted = not self._list_earlier_work()
-            return not self._is_stop_wanted
+            if self.closing is None and self.account.list_earlier_work():
+                return True
+            self.expect_stop()
+            return False
         return True
-
-    @property
-    def _has_work_inside(self) -> bool:
-        """Whether the latest request has left work that no signal can end."""
-        inside = self.account.list_items(WorkKind.SUBAGENT, WorkKind.TIMER, WorkKind.GOAL)
-        return any(item.origin is self.account.prompter for item in inside)
-
-    def _list_earlier_work(self) -> list[Item]:
-        if self.closing is not None or not self.account.has_work():
-            return []
-        lasting = [item for item in self.account.items if item.kind is not WorkKind.TURN]
-        return [item for item in lasting if item.origin is not self.account.prompter]
 
     async def _ask_agent_to_stop(self) -> None:
         with contextlib.suppress(OSError):  # includes the timeout
@@ -376,17 +361,7 @@ class Conversation:
         self.questions.cancel_pending()
 
     def describe_leftovers(self) -> str:
-        """After a stop, say what goes on, and how to end that too."""
-        is_unreported = self.current.has_delegated and not self.account.reports_subagents
-        may_go_on = is_unreported or self._has_work_inside
-        sentences = [self.processes.describe_leftovers(has_delegated=may_go_on)]
-        earlier = self._list_earlier_work()
-        if any(item.kind is not WorkKind.COMMAND for item in earlier):
-            sentences.append(leftovers.EARLIER_WORK)
-        is_askers = any(item.origin.sender == self.current.asker for item in earlier)
-        if self.current.chat.place and (is_askers or leftovers.MAY_RUN in sentences[0]):
-            sentences.append(leftovers.STOP_AGAIN)
-        return " ".join(filter(None, sentences))
+        return self.stopper.describe_leftovers(self.current, is_closed=self.closing is not None)
 
     def expect_stop(self) -> None:
         """A person has asked for the end of all its work, so `close` posts no notice."""
@@ -449,7 +424,7 @@ class Conversation:
         transcript.may_be_quiet = True  # as late output
         return transcript
 
-    def _take_transcript(self) -> Transcript:
+    def take_transcript(self) -> Transcript:
         """Return the prompt's output so far, which its reply will then not repeat."""
         taken = self.prompt_transcript
         fresh = self._new_transcript()
@@ -526,7 +501,7 @@ class Conversation:
         elif prompt.result == "end_turn" and self.questions.list_async():
             self.questions.cancel_pending(keep_async=True)
             if self.late.enabled and question is not None and is_async(question.permission):
-                self.late.post_transcript(self._take_transcript())
+                self.late.post_transcript(self.take_transcript())
         elif not self.late.enabled:
             self.questions.cancel_pending()
         elif question is None:
@@ -664,80 +639,7 @@ class Conversation:
         if self.current.is_running:
             await self.connection.notify("session/cancel", sessionId=self.session.id)
 
-    # ------------------------------------------------------------ messages from the agent
-
-    def _route_update(self, session_id: object, update: dict[str, Any]) -> None:
-        """Pass an update to the session, the running prompt or late output. Count any replay."""
-        if has_mark(update, Mark.MODE_FALLBACK) and self.session.settings.reports_fallback:
-            return  # every new process would repeat it
-        is_ours = session_id == self.session.id
-        if is_ours:
-            update = self.connection.vendor.translate_update(update)
-            self.connection.signs.update(update)
-            self._plan_modes.observe(update)
-        kind = str(update.get("sessionUpdate"))
-        if kind == "available_commands_update":  # it may precede the session's id
-            self.session.commands.update(update.get("availableCommands"))
-        elif is_ours and kind in ("current_mode_update", "config_option_update"):
-            self.session.settings.selectors.apply(update)
-        elif is_ours and kind == "usage_update":
-            self.session.add_usage(update)
-            self.account.apply(self.connection.vendor.read_work(update))
-            self._note_cycle_end(update)
-        elif is_ours and self.current.is_running:
-            self._apply_to_prompt(kind, update)
-        elif is_ours and kind == "tool_call" and self.stopper.forbids_tools:
-            self._interruption = report_errors(asyncio.create_task(self.stopper.cancel_turn()))
-        elif is_ours and self.processes.is_attached and not self.stopper.is_confirming:
-            self._apply_between_prompts(update)
-        elif kind.endswith(("_chunk", "tool_call")):
-            self.session.replayed += 1
-
-    def _apply_between_prompts(self, update: dict[str, Any]) -> None:
-        signs = self.account.update(update, is_logged=False)
-        if self.late.enabled and late_output.is_output(update):
-            self.late.update(update)
-        elif not signs:
-            return
-        self._react(signs)
-
-    def _route_signs(self, session_id: object, signs: list[Sign]) -> None:
-        is_ours = session_id == self.session.id and self.processes.is_attached
-        if signs and is_ours and not self.stopper.is_confirming:
-            self.account.apply(signs)
-            self._react(signs)
-
-    def _react(self, signs: list[Sign]) -> None:
-        self._reactions.react(signs, self.current)
-        if self.late.enabled and not self.current.is_running:
-            self.report_activity()
-            self._on_activity(self)
-
-    def _note_cycle_end(self, update: dict[str, Any]) -> None:
-        """Use a `usage_update` to tell the end of the agent's own work from the prompt's."""
-        prompt = self.current
-        if not has_mark(update, Mark.OWN_CYCLE_END):
-            if "cost" in update and prompt.transcript.has_answer:  # the prompt's cycle has ended
-                prompt.own_cycle = "none"
-        elif not prompt.is_running:
-            self.stopper.allow_tools()
-            self.late.end_message()
-            self._on_activity(self)
-        elif prompt.own_cycle == "possible":
-            prompt.own_cycle = "ended"
-
-    def _apply_to_prompt(self, kind: str, update: dict[str, Any]) -> None:
-        prompt = self.current
-        # Split only once more text follows: that cycle may have answered the prompt too.
-        if prompt.own_cycle == "ended" and kind in ("agent_message_chunk", "tool_call"):
-            finished = self._take_transcript()
-            prompt.own_cycle = "possible"
-            finished.may_be_quiet = True
-            self.late.post_transcript(finished)
-        prompt.apply_update(update)
-        # Agents report a call that they abort as failed or completed, and a lost one as failed.
-        is_lost = update.get("status") == "failed" and self.has_died()
-        self._react(self.account.update(update, is_logged=not (self._is_interrupted or is_lost)))
+    # ------------------------------------------------------------ requests from the agent
 
     async def _respond(self, method: str, params: object) -> object:
         responder = Responder(
@@ -750,7 +652,7 @@ class Conversation:
             work=self.work,
             secrets=self.secrets,
             cwd=self.directory,
-            is_interrupted=self._is_interrupted,
+            is_interrupted=self.is_interrupted,
         )
         return await responder.respond(method, params)
 
@@ -759,7 +661,7 @@ class Conversation:
         self._on_activity(self)
 
     @property
-    def _is_interrupted(self) -> bool:
+    def is_interrupted(self) -> bool:
         """Whether the agent is being stopped, so that its requests are cancelled, not asked."""
         prompt = self.current
         # Once a cancelled prompt has ended, a request may come from background work.

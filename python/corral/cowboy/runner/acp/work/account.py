@@ -106,6 +106,12 @@ class WorkAccount:
     def may_change_files(self) -> bool:
         return self.has_own_calls or any(item.kind is not WorkKind.TIMER for item in self.items)
 
+    @property
+    def has_work_inside(self) -> bool:
+        """Whether the latest request has left work that no signal can end."""
+        inside = self.list_items(WorkKind.SUBAGENT, WorkKind.TIMER, WorkKind.GOAL)
+        return any(item.origin is self.prompter for item in inside)
+
     def list_items(self, *kinds: WorkKind) -> list[Item]:
         return [item for item in self.items if item.kind in kinds]
 
@@ -114,6 +120,12 @@ class WorkAccount:
         if self._is_prompting or self._is_prompt_lost:
             return [item for item in self.items if item.origin is not self.prompter]
         return self.items
+
+    def list_earlier_work(self) -> list[Item]:
+        """Look at the processes, and return what requests before the latest have left."""
+        self.scan(math.inf, adopts=True)
+        lasting = [item for item in self.items if item.kind is not WorkKind.TURN]
+        return [item for item in lasting if item.origin is not self.prompter]
 
     def has_work(self) -> bool:
         """Look at the processes, and return whether anything but a turn goes on."""

@@ -5,8 +5,10 @@ from collections.abc import Collection
 from enum import Enum, auto
 
 from corral.core.clock import mono_s
+from corral.core.wire import leftovers
 from corral.core.wire.work import Fate, WorkKind
 from corral.cowboy.runner.acp.connection import Connection
+from corral.cowboy.runner.acp.prompt import Prompt
 from corral.cowboy.runner.acp.request_processes import Table
 from corral.cowboy.runner.acp.session.live_session import Session
 from corral.cowboy.runner.acp.work import commands
@@ -81,6 +83,21 @@ class Stopper:
         if await self.end_goal():
             await self.cancel_turn()
         return has_goal
+
+    def describe_leftovers(self, prompt: Prompt, *, is_closed: bool) -> str:
+        """After a request's stop, say what goes on, and how to end that too."""
+        account = self._account
+        is_unreported = prompt.has_delegated and not account.reports_subagents
+        may_go_on = is_unreported or account.has_work_inside
+        of_processes = account.processes.describe_leftovers(has_delegated=may_go_on)
+        sentences = [of_processes]
+        earlier = [] if is_closed else account.list_earlier_work()
+        if any(item.kind is not WorkKind.COMMAND for item in earlier):
+            sentences.append(leftovers.EARLIER_WORK)
+        is_askers = any(item.origin.sender == prompt.asker for item in earlier)
+        if prompt.chat.place and (is_askers or leftovers.MAY_RUN in of_processes):
+            sentences.append(leftovers.STOP_AGAIN)
+        return " ".join(filter(None, sentences))
 
     def choose_method(self, chosen: Collection[Item]) -> Method:
         vendor = self._connection.vendor
