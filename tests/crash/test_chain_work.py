@@ -7,9 +7,9 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import crashpoints
-from corral.bridge.background import texts
+from corral.bridge.intake.background import texts
 from corral.bridge.intake.retries import GO_ON
-from corral.cowboy.runner.acp.work.work_run import STOPPED
+from corral.cowboy.runner.acp.work_run import STOPPED
 from corral.local.servers.wait import until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER

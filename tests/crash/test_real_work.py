@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from corral.bridge.intake.retries import GO_ON
 from corral.bridge.worker.steps import SILENT
-from corral.cowboy.runner.acp.output.work_log import STARTED
+from corral.cowboy.runner.acp.work.work_log import STARTED
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE

@@ -23,12 +23,12 @@ from corral.bridge.alerts.probes import Probes
 from corral.bridge.alerts.watch import AlertWatch
 from corral.bridge.appservice import server
 from corral.bridge.appservice.name_refresh import NameRefresh
-from corral.bridge.background.notices import WorkNotices
-from corral.bridge.background.queries import Queries
 from corral.bridge.errors import LedgerError
 from corral.bridge.intake import catchup, events
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.agent_cards import AgentCards
+from corral.bridge.intake.background.notices import WorkNotices
+from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.catchup import CatchUp
 from corral.bridge.intake.command_replies import AgentProfile
 from corral.bridge.intake.invites import InviteHandler
@@ -148,6 +148,15 @@ def _make_power_check(
         return actual is not None and actual >= level
 
     return ask
+
+
+def _list_profiles(settings: BridgeSettings, rooms: MatrixRooms) -> dict[str, AgentProfile]:
+    profiles = {
+        key: AgentProfile(rooms.user_id(key), _choose_name(key, agent), agent.description)
+        for key, agent in settings.agents.items()
+    }
+    removed = {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}
+    return profiles | removed
 
 
 def _choose_name(key: str, agent: AgentSettings) -> str:
@@ -415,11 +424,7 @@ class Bridge:
         cards = AgentCards(agents)
         store = conversations.Conversations(ledger)
         policy = self._access
-        profiles = {
-            key: AgentProfile(rooms.user_id(key), _choose_name(key, agent), agent.description)
-            for key, agent in settings.agents.items()
-        }
-        profiles |= {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}
+        profiles = _list_profiles(settings, rooms)
         notices = RoomNotices(ledger, rooms, directory, policy, profiles, cards=cards)
         notices.order_per_conversation = settings.order == "conversation"
         notices.waits = describe_waits(settings)

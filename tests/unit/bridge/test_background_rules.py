@@ -2,9 +2,9 @@
 
 import pytest
 
-from corral.bridge.background import rules, texts
-from corral.bridge.background.queries import Work
-from corral.bridge.background.rules import Speaker
+from corral.bridge.intake.background import rules, texts
+from corral.bridge.intake.background.queries import Work
+from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.ledger.background import Conversation
 from corral.core.wire import work
 from corral.core.wire.work import Entry, WorkKind

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge.background.queries import Queries
 from corral.bridge.chat import keywords
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
@@ -27,6 +26,7 @@ from corral.bridge.incoming import (
 )
 from corral.bridge.intake import edits, events, pipeline, recipients
 from corral.bridge.intake.agent_cards import AgentCards
+from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.events import CANCEL_WORD, Users
 from corral.bridge.intake.facts import Batch, age_s
 from corral.bridge.intake.lookups import Lookups

@@ -12,12 +12,12 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints, periodic
-from corral.bridge.background import notices as work_notices
-from corral.bridge.background.notices import WorkNotices
 from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import SIDE_NOTES, NoticeKind
 from corral.bridge.intake import command_replies, named_messages
 from corral.bridge.intake.agent_cards import AgentCards
+from corral.bridge.intake.background import notices as work_notices
+from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.command_replies import AgentProfile, Invocation
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.ledger import offers, steering

@@ -312,7 +312,7 @@ class Starter:
         query = decode_query(request.prompt) if request.approval == STEER_ID else None
         if pool is None or query is None or not request.origin.conversations:
             return None
-        from corral.cowboy.runner.acp.work.work_run import WorkRun
+        from corral.cowboy.runner.acp.work_run import WorkRun
 
         return WorkRun(pool, request, query, on_over)
 

@@ -11,7 +11,6 @@ from corral.cowboy.runner.acp.connection import Connection
 from corral.cowboy.runner.acp.markdown import close_fence
 from corral.cowboy.runner.acp.output import late_output
 from corral.cowboy.runner.acp.output.transcript import Transcript
-from corral.cowboy.runner.acp.output.work_log import WorkLog
 from corral.cowboy.runner.acp.prompt import Prompt
 from corral.cowboy.runner.acp.questions import approvals, memory
 from corral.cowboy.runner.acp.questions.approvals import Permission
@@ -21,6 +20,7 @@ from corral.cowboy.runner.acp.rpc import METHOD_NOT_FOUND, RequestError
 from corral.cowboy.runner.acp.session.plan_modes import PlanModes, changes_mode
 from corral.cowboy.runner.acp.session.selectors import MODE
 from corral.cowboy.runner.acp.session.settings import SessionSettings
+from corral.cowboy.runner.acp.work.work_log import WorkLog
 from corral.cowboy.shapes import as_object
 from corral.cowboy.vendors.default import CommandFacts
 

@@ -30,12 +30,12 @@ from corral.cowboy.runner.acp.session.live_session import Session
 from corral.cowboy.runner.acp.session.plan_modes import PlanModes
 from corral.cowboy.runner.acp.shared_commands import CommandGuard
 from corral.cowboy.runner.acp.start_queue import StartQueue
+from corral.cowboy.runner.acp.stopper import Stopper
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
 from corral.cowboy.runner.acp.update_router import UpdateRouter
 from corral.cowboy.runner.acp.work.account import WorkAccount
 from corral.cowboy.runner.acp.work.record import WorkRecord
-from corral.cowboy.runner.acp.work.stopper import Stopper
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan

@@ -11,7 +11,6 @@ from corral.core.wire.decisions import EXPIRED
 from corral.core.wire.work import Fate
 from corral.cowboy.runner.acp.conversation import Conversation
 from corral.cowboy.runner.acp.markdown import format_duration
-from corral.cowboy.runner.acp.output.work_log import WorkStore
 from corral.cowboy.runner.acp.questions import approvals, open_questions
 from corral.cowboy.runner.acp.questions.open_questions import Question
 from corral.cowboy.runner.acp.questions.unanswered import (
@@ -24,8 +23,9 @@ from corral.cowboy.runner.acp.questions.unanswered import (
 from corral.cowboy.runner.acp.retention import Retention
 from corral.cowboy.runner.acp.session import forks
 from corral.cowboy.runner.acp.start_queue import StartQueue
+from corral.cowboy.runner.acp.stopper import Method
 from corral.cowboy.runner.acp.work.items import Item
-from corral.cowboy.runner.acp.work.stopper import Method
+from corral.cowboy.runner.acp.work.work_log import WorkStore
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.checkouts import Checkouts
 from corral.cowboy.runner.acp.workspaces.projects import Projects

@@ -15,8 +15,8 @@ from corral.core import logs
 from corral.core.clock import wall_ms
 from corral.cowboy.domain import session_id
 from corral.cowboy.runner.acp import uploads
-from corral.cowboy.runner.acp.output import interruptions
 from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
+from corral.cowboy.runner.acp.work import interruptions
 from corral.cowboy.runner.directories import DRAFT, RETENTION_S, Channel, write_durably
 from corral.cowboy.runner.plan import session_uuid
 from corral.cowboy.runner.protocol import PrepareRequest

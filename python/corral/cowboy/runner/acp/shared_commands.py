@@ -10,11 +10,11 @@ from typing import Final
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.connection import Connection
-from corral.cowboy.runner.acp.output.work_log import WorkLog
 from corral.cowboy.runner.acp.prompt import Prompt, State
 from corral.cowboy.runner.acp.questions.approvals import Permission
 from corral.cowboy.runner.acp.questions.open_questions import Questions
 from corral.cowboy.runner.acp.session.selectors import MODE, Selectors
+from corral.cowboy.runner.acp.work.work_log import WorkLog
 from corral.cowboy.vendors.modes import is_read_only
 from corral.cowboy.vendors.registry import is_shared_command
 

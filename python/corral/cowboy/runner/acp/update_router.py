@@ -2,25 +2,50 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
+from corral.cowboy.runner.acp.connection import Connection
 from corral.cowboy.runner.acp.output import late_output
+from corral.cowboy.runner.acp.output.transcript import Transcript
+from corral.cowboy.runner.acp.prompt import Prompt
+from corral.cowboy.runner.acp.session.live_session import Session
 from corral.cowboy.runner.acp.session.plan_modes import PlanModes
-from corral.cowboy.runner.acp.work.reactions import Reactions
+from corral.cowboy.runner.acp.stopper import Stopper
+from corral.cowboy.runner.acp.work.account import WorkAccount
+from corral.cowboy.runner.acp.work_reactions import Reactions
+from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.tasks import report_errors
 from corral.cowboy.vendors.default import Mark
 from corral.cowboy.vendors.registry import has_mark
 from corral.cowboy.vendors.work_signs import Sign
 
-if TYPE_CHECKING:
-    from corral.cowboy.runner.acp.conversation import Conversation
+
+class Parts(Protocol):
+    """What the router needs of a `Conversation`."""
+
+    connection: Connection
+    session: Session
+    account: WorkAccount
+    late: late_output.LateOutput
+    stopper: Stopper
+    workplace: Workplace
+    current: Prompt
+
+    @property
+    def is_interrupted(self) -> bool: ...
+
+    def has_died(self) -> bool: ...
+
+    def report_activity(self) -> None: ...
+
+    def take_transcript(self) -> Transcript: ...
 
 
 class UpdateRouter:
     """`on_activity` is called when the agent does something without a prompt."""
 
     def __init__(
-        self, conversation: "Conversation", plan_modes: PlanModes, on_activity: Callable[[], None]
+        self, conversation: Parts, plan_modes: PlanModes, on_activity: Callable[[], None]
     ) -> None:
         self._conversation = conversation
         self._connection = conversation.connection

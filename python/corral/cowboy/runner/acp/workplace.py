@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from corral.cowboy.runner.acp.choices import escape
-from corral.cowboy.runner.acp.output.interruptions import Interruptions
 from corral.cowboy.runner.acp.output.transcript import Transcript
 from corral.cowboy.runner.acp.questions import unanswered
 from corral.cowboy.runner.acp.uploads import Uploads
+from corral.cowboy.runner.acp.work.interruptions import Interruptions
 from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
 from corral.cowboy.runner.acp.workspaces.manifests import Manifest, read_manifest

@@ -113,6 +113,21 @@ def ask(call, names=OPTIONS):
     return choice
 
 
+def ask_without_waiting():
+    params = {"options": [{"optionId": "yes", "kind": "allow_once"}]}
+    send(id="ask", method="session/request_permission", params=params)
+
+
+def take_correction(outcome):
+    request = receive("method", "_session/steering")
+    send(id=request["id"], result={"outcome": outcome})
+    say(request["params"]["prompt"][0]["text"] if outcome == "injected" else "")
+
+
+def notify(method, fields):
+    send(method=method, params={"sessionId": session["sessionId"], **json.loads(fields)})
+
+
 def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each step
     verb, _, rest = line.partition(" ")
     match verb:
@@ -124,8 +139,7 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
             update("tool_call", **json.loads(rest))
             ask(json.loads(rest))
         case "withdraw":
-            params = {"options": [{"optionId": "yes", "kind": "allow_once"}]}
-            send(id="ask", method="session/request_permission", params=params)
+            ask_without_waiting()
             run_step("pause", request_id)
         case "todo":
             numbered = enumerate(rest.split())
@@ -135,9 +149,7 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
         case "async":
             ask_async(rest)
         case "steer":
-            request = receive("method", "_session/steering")
-            send(id=request["id"], result={"outcome": rest})
-            say(request["params"]["prompt"][0]["text"] if rest == "injected" else "")
+            take_correction(rest)
         case "plan":
             mode = ask(describe_call("switch_mode plan"), ("yolo", "default", "plan"))
             run_step(f"enter {mode}", request_id)
@@ -152,8 +164,7 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
             fields = json.loads(rest)
             update(fields.pop("sessionUpdate"), **fields)
         case "notify":
-            method, _, fields = rest.partition(" ")
-            send(method=method, params={"sessionId": session["sessionId"], **json.loads(fields)})
+            notify(*rest.split(" ", 1))
         case "sync":
             sync()
         case "sh":

@@ -46,7 +46,7 @@ def sdk_message(**message):
 
 
 def subagent(activity):
-    raw = {"agentThreadId": "t", "agentPath": "/root/helper", "activityKind": activity}
+    raw = {"agentThreadId": "t", "agentPath": "/main/helper", "activityKind": activity}
     return update("tool_call", title=activity, status="completed", rawInput=raw)
 
 

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from corral.cowboy.runner.acp.output import interruptions
+from corral.cowboy.runner.acp.work import interruptions
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.protocol import Finished, Forget, Go, Kill
 from corral.local.servers.wait import until_true

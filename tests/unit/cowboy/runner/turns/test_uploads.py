@@ -118,7 +118,7 @@ async def test_a_one_off_leaves_only_what_its_agent_wrote(runner, monkeypatch, t
     assert len(list(runner.channels.glob("*.session"))) == 2
     for module in (retention, uploads):
         monkeypatch.setattr(module, "RETENTION_S", 0)
-    monkeypatch.setattr("corral.cowboy.runner.acp.output.work_log.RETENTION_S", 0)
+    monkeypatch.setattr("corral.cowboy.runner.acp.work.work_log.RETENTION_S", 0)
     await runner.start()
     await until_true(lambda: not list(runner.channels.glob("retention-*/*/*")), WAIT_S, "a sweep")
     assert [path.name for path in runner.channels.rglob("*") if path.is_file()] == ["report"]

@@ -6,7 +6,7 @@ import pytest
 
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import run
-from corral.cowboy.runner.acp.output.work_log import WorkLog, WorkStore
+from corral.cowboy.runner.acp.work.work_log import WorkLog, WorkStore
 from corral.cowboy.runner.protocol import Finished, Forget, Go, Kill, Progress, Query, RunState
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.runner_host import AGENT, WAIT_S

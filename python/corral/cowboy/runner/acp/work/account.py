@@ -22,12 +22,12 @@ from typing import Any
 from corral.core.clock import mono_s, wall_ms
 from corral.core.wire.work import WorkKind
 from corral.cowboy.redaction import Secrets
-from corral.cowboy.runner.acp.output.work_log import CALLS_KEPT_MAX, Call, WorkLog
 from corral.cowboy.runner.acp.request_processes import RequestProcesses
 from corral.cowboy.runner.acp.tools import tool_calls
 from corral.cowboy.runner.acp.work import commands
 from corral.cowboy.runner.acp.work.commands import Tree
 from corral.cowboy.runner.acp.work.items import Item, Origin
+from corral.cowboy.runner.acp.work.work_log import CALLS_KEPT_MAX, Call, WorkLog
 from corral.cowboy.runner.supervision.processes import read_arguments
 from corral.cowboy.vendors.default import Vendor
 from corral.cowboy.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from corral.core.clock import wall_ms
 from corral.core.wire.a2a import WORK_ENDING
 from corral.core.wire.work import LOOPS, WorkKind
-from corral.cowboy.runner.acp.output.work_log import CALLS_SHOWN_MAX, STARTED, Call
 from corral.cowboy.runner.acp.tools.tool_calls import format_code
+from corral.cowboy.runner.acp.work.work_log import CALLS_SHOWN_MAX, STARTED, Call
 from corral.cowboy.runner.supervision.processes import Key
 
 

@@ -22,8 +22,8 @@ from corral.core.crashpoints import crashpoint
 from corral.core.wire.a2a import WORK_ENDING
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import crashpoints
-from corral.cowboy.runner.acp.output.interruptions import Interruptions
 from corral.cowboy.runner.acp.tools import tool_calls
+from corral.cowboy.runner.acp.work.interruptions import Interruptions
 from corral.cowboy.runner.directories import RETENTION_S, write_durably
 from corral.cowboy.runner.supervision.processes import boot_id
 from corral.cowboy.shapes import as_object

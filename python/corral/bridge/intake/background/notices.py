@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral.bridge import crashpoints
-from corral.bridge.background import rules, texts
-from corral.bridge.background.queries import Queries, Report, Work
-from corral.bridge.background.rules import Speaker
 from corral.bridge.incoming import NoticeKind
+from corral.bridge.intake.background import rules, texts
+from corral.bridge.intake.background.queries import Queries, Report, Work
+from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.intake.visibility import sent_ms
 from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.limits import Policy

@@ -1,4 +1,4 @@
-"""End an agent's work, each kind in its own way. The table is in `account`."""
+"""End an agent's work, each kind in its own way. The table is in `work.account`."""
 
 import contextlib
 from collections.abc import Collection
