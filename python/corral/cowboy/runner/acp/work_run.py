@@ -15,7 +15,7 @@ from corral.cowboy.runner.base_run import TaskRun
 from corral.cowboy.runner.outcome import notice
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunResult
 
-STOPPED = register("work.stopped", "background work is ended; no result is held")
+STOPPED = register("work.query.stopped", "background work is ended; no result is held")
 
 
 class WorkRun(TaskRun):
