@@ -139,9 +139,10 @@ def _list_stores(directory: Path) -> list[str]:
 def _infer_stores(directory: Path) -> Iterator[str]:
     """Releases up to 0.7 list nothing, but they write some files only after a store is set up."""
     homeservers = _list_homeservers(directory)
-    if homeservers or os.access(directory / ACCOUNTS_FILE, os.F_OK):
+    has_synapse = bool(homeservers) or os.access(directory / invitations.TOKEN_FILE, os.F_OK)
+    if has_synapse or os.access(directory / ACCOUNTS_FILE, os.F_OK):
         yield from (FACTS_FILE, CLUSTER)
-    if homeservers:
+    if has_synapse:
         yield SIGNING_KEY
     if "sqlite" in homeservers and find_synapse_database(directory) == "sqlite":
         yield SYNAPSE_DATABASE

@@ -11,6 +11,7 @@ from corral.local.servers.redis import write_private
 from corral.local.stack.bridge import SYNAPSE, BridgeStack
 
 RECORD_FILE: Final = "invited.json"
+TOKEN_FILE: Final = "access_token"  # noqa: S105  of the account that invites
 
 
 def list_invited(stack: BridgeStack) -> list[str]:

@@ -23,7 +23,7 @@ from corral.local.servers.redis import write_private
 from corral.local.stack import invitations
 from corral.local.stack.bridge import PERSON, SERVER_NAME, SYNAPSE, BridgeStack, room_alias
 
-TOKEN_FILE: Final = "access_token"  # noqa: S105
+TOKEN_FILE: Final = invitations.TOKEN_FILE
 RECORD_FILE: Final = invitations.RECORD_FILE
 ADMIN_API: Final = "/_synapse/admin/v1"
 JOIN_TIMEOUT_S: Final = 60.0
