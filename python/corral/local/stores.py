@@ -161,8 +161,9 @@ def _list_homeservers(directory: Path) -> list[str]:
 
 
 def _has_gateway_been_ready(directory: Path, agent_folder: Path) -> bool:
-    """Whether a start has finished since the gateway's process was last started."""
+    """Whether a start has finished since the gateway was first configured and started."""
     with suppress(OSError):
-        started_ns = (agent_folder / "pids/gateway").stat().st_mtime_ns
-        return (directory / USAGE_FILE).stat().st_mtime_ns > started_ns
+        configured_ns = (agent_folder / "gateway/token").stat().st_mtime_ns
+        has_finished = (directory / USAGE_FILE).stat().st_mtime_ns > configured_ns
+        return has_finished and (agent_folder / "pids/gateway").exists()
     return False
