@@ -31,6 +31,7 @@ from tests.unit.cowboy.runner.turns.test_background_work import (
 from tests.unit.cowboy.runner.turns.test_stops import is_alive
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
+RUNNING = sdk_message(subtype="session_state_changed", state="running")
 IDLE = sdk_message(subtype="session_state_changed", state="idle")
 NOTHING = "You have no open request to cancel here."
 
@@ -217,7 +218,7 @@ async def test_turns_of_its_own_stop_when_their_owner_leaves(chain, chat, guest)
 
 
 async def test_turns_of_its_own_stop_at_a_budget_and_work_at_a_loss_of_access(chain, chat):
-    pid = await chat.serve("serve", "end", "report", IDLE)
+    pid = await chat.serve("serve", "end", RUNNING, "report", IDLE)
     await query(chain, "DELETE FROM bridge_usage")
     await chain.restart_bridge(unprompted_budget={"runs": 1})
     await chain.open_gate()

@@ -58,6 +58,7 @@ class TaskView:
     failure: Failure | None = None  # what `notice` says; older gateways give only its text
     todo: Todo | None = None
     reports_progress: bool | None = None  # None: the agent does not say
+    own_turns: int = 0  # of late output: the turns that its agent has started by itself
 
 
 @dataclass(frozen=True, slots=True)

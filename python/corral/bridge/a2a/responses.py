@@ -157,6 +157,7 @@ def parse_task(
         failure=facts.failure,
         todo=facts.todo,
         reports_progress=facts.reports_progress,
+        own_turns=facts.own_turns or 0,
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
     return _apply_history(snapshot, message, history, joining)

@@ -45,6 +45,11 @@ async def queue_stop(kind: NoticeKind, cause: str, owner: Owner, connection: Con
     await connection.execute(SQL["queue_stop"], notice_id, kind.value, *owner)
 
 
+async def count_turns(ghost: str, owner: str, count: int, connection: Connection) -> None:
+    """Charge the turns that an agent has started by itself to the budgets."""
+    await connection.execute(SQL["count_turns"], ghost, owner, count)
+
+
 async def stop_without_access(ledger: Ledger, refusal: AccessCheck) -> None:
     """End the work of everybody whom the settings no longer allow."""
     async with ledger.connection() as connection:

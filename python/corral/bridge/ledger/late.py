@@ -31,18 +31,9 @@ class Result(StrEnum):
 
 
 async def admit_task(
-    ledger: Ledger,
-    ghost: str,
-    task: LateTask,
-    limits: Limits,
-    refusal: AccessCheck,
-    *,
-    is_run: bool = False,
+    ledger: Ledger, ghost: str, task: LateTask, limits: Limits, refusal: AccessCheck
 ) -> Result:
-    """Admit the task in its conversation, or skip it. Raises `LedgerError`.
-
-    `is_run`: it comes from a turn that the agent has started by itself, which the budgets count.
-    """
+    """Admit the task in its conversation, or skip it. Raises `LedgerError`."""
     async with ledger.connection() as connection:
         place = await connection.fetchrow(
             SQL["conversation"], ghost, task.follows_message, task.follows_task, task.context_id
@@ -63,8 +54,6 @@ async def admit_task(
                 return Result.DEFERRED
             if verdict.stored and task.after_reply and place["followed"]:
                 await connection.execute(SQL["set_after_job"], job.job_id, place["job_id"])
-            if verdict.stored and is_run:
-                await connection.execute(background.SQL["count_turn"], ghost, job.owner or "")
             await connection.execute(SQL["advance"], ghost, task.cursor)
     crashpoint(crashpoints.LATE_ADMITTED)
     unprompted.log_verdicts([verdict])

@@ -48,8 +48,8 @@ SELECT sender, coalesce(moved_to, room_id) AS room_id, ghost, max(seq) AS seq
    AND created_at > statement_timestamp() - interval '8 days'
  GROUP BY 1, 2, 3;
 
--- name: count_turn
--- A turn that agent $1 has started by itself is a run of its owner $2.
+-- name: count_turns
+-- The $3 turns that agent $1 has started by itself are runs of their owner $2.
 INSERT INTO bridge_usage AS u
-VALUES (date_bin('15 minutes', statement_timestamp(), 'epoch'), $1, $2, true, 1, 0, 0)
-ON CONFLICT (starts_at, ghost, payer, unprompted) DO UPDATE SET runs = u.runs + 1;
+VALUES (date_bin('15 minutes', statement_timestamp(), 'epoch'), $1, $2, true, $3, 0, 0)
+ON CONFLICT (starts_at, ghost, payer, unprompted) DO UPDATE SET runs = u.runs + $3;

@@ -13,10 +13,11 @@ from typing import Any, Final, cast
 
 from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content
+from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Reason, State, storable
-from corral.bridge.ledger import restores
+from corral.bridge.ledger import background, restores
 from corral.bridge.ledger.jobs import Change, Job
-from corral.bridge.ledger.lease import LeasedJob
+from corral.bridge.ledger.lease import LeasedJob, Write
 from corral.bridge.ledger.schedules.runs import read_time_zone
 from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
 from corral.bridge.worker.chats import describe_chat
@@ -176,12 +177,23 @@ class JobRun:
         code: str | None = None,
         together: Sequence[Change] = (),
         requests: Sequence[object] = (),
+        own_turns: int = 0,
     ) -> None:
         """Commit the job's outcome and reply, atomically with `together` and schedule requests."""
-        apply = None
+        writes: list[Write] = []
         if requests:
             limits = await self.read_schedule_limits()
-            apply = functools.partial(apply_requests, self.job, requests, limits)
+            writes.append(functools.partial(apply_requests, self.job, requests, limits))
+        if own_turns:
+            job = self.job
+            writes.append(
+                functools.partial(background.count_turns, job.ghost, job.sender, own_turns)
+            )
+
+        async def write_all(connection: Connection) -> None:
+            for write in writes:
+                await write(connection)
+
         may_stay_silent = self.job.quiet and reason is Reason.ANSWERED and not artifacts
         if may_stay_silent and domain.is_quiet_reply(text):
             reason = Reason.NOTHING_TO_REPORT
@@ -199,7 +211,7 @@ class JobRun:
             task_id=task_id,
             code=code,
             together=together,
-            also=apply,
+            also=write_all if writes else None,
         )
         crashpoint(crashpoints.RESULT)
 

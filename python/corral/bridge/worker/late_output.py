@@ -104,13 +104,9 @@ class LateWatcher:
         tasks = await self._agents.list_late(ghost, cursor)
         if not isinstance(tasks, list):
             return tasks.code
-        card = await self._agents.card(ghost) if tasks else None
-        is_run = isinstance(card, ports.Card) and card.has_background_work
         for task in tasks:
             crashpoint(crashpoints.LATE_LISTED)
-            result = await late.admit_task(
-                self._ledger, ghost, task, self._limits, self._refusal, is_run=is_run
-            )
+            result = await late.admit_task(self._ledger, ghost, task, self._limits, self._refusal)
             self._counts.count_late(result)
             if result is Result.DEFERRED:
                 return "queue_full"

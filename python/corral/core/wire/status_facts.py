@@ -41,6 +41,7 @@ class StatusFacts:
     failure: Failure | None = None
     todo: Todo | None = None
     reports_progress: bool | None = None  # whether the running agent does; None: unknown
+    own_turns: int | None = None  # that the agent has started by itself since its last late output
 
     def to_json(self) -> dict[str, object]:
         return {name: value for name, value in asdict(self).items() if value is not None}
@@ -72,6 +73,7 @@ def _read_facts(value: object) -> StatusFacts:
         failure=_read_failure(value.get("failure")),
         todo=_read_todo(value.get("todo")),
         reports_progress=reports_progress if isinstance(reports_progress, bool) else None,
+        own_turns=read_number(value.get("own_turns"), ITEMS_MAX) or None,
     )
 
 

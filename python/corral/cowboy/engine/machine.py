@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from corral.core.errors import UsageError
 from corral.core.wire import leftovers, waits
+from corral.core.wire.status_facts import FACTS_FIELD, StatusFacts
 from corral.core.wire.waits import Wait
 from corral.cowboy import attachments, crashpoints
 from corral.cowboy.config import (
@@ -316,6 +317,8 @@ class TurnMachine:
             fields[RESET_FIELD] = b"%d" % result.resets_at_ms
         if result.safe_stop_ms:
             fields[SAFE_STOP_FIELD] = b"%d" % result.safe_stop_ms
+        if result.own_turns:
+            fields[FACTS_FIELD] = StatusFacts(own_turns=result.own_turns).encode().encode()
         if result.nothing_ran:
             fields[NOTHING_RAN_FIELD] = b"1"
         if result.transcription:

@@ -100,6 +100,7 @@ class RunResult:
     nothing_ran: bool = False  # the agent has started, but is known to have failed before any work
     transcription: str = ""  # if a transcriber has run: `TRANSCRIPTION_OK`, or how it failed
     safe_stop_ms: int = 0  # see `core.wire.status_facts.Failure`
+    own_turns: int = 0  # of late output; see `core.wire.status_facts.StatusFacts`
 
     @property
     def blank(self) -> bool:
@@ -383,6 +384,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "attachments",
         "approval",
         "expires_at_ms",
+        "own_turns",
         "cost_micros",
         "heard",
         "work",
@@ -503,6 +505,7 @@ def _decode_result(frame: Fields) -> RunResult:
         nothing_ran=frame.raw("nothing_ran") is True,
         transcription=frame.text_or_empty("transcription"),
         safe_stop_ms=frame.number_or_zero("safe_stop_ms"),
+        own_turns=frame.number_or_zero("own_turns"),
     )
 
 

@@ -70,7 +70,7 @@ class WorkNotices:
         is_new = row["kind"] == NoticeKind.END_LOOPS
         action = Action.STOP_LOOPS if is_new else Action.STOP
         report = await self._send_stop(row, action, conversations, everyone=is_new)
-        if report.silent:
+        if report.is_pending:
             return Unreachable("agent_silent")  # nobody waits for this notice, so it is retried
         if not report.work:
             return None

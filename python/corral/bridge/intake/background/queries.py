@@ -1,7 +1,6 @@
 """Ask agents about their background work in a room. Nothing that they report is stored."""
 
 import asyncio
-import contextlib
 import urllib.parse
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -36,7 +35,8 @@ class Work(NamedTuple):
 @dataclass(slots=True)
 class Report:
     work: list[Work] = field(default_factory=list)
-    silent: list[str] = field(default_factory=list)  # the agents that did not respond in time
+    silent: list[str] = field(default_factory=list)  # the agents that gave no report
+    is_pending: bool = False  # one of them may still give it
 
 
 @dataclass(frozen=True)
@@ -79,15 +79,17 @@ class Queries:
         )
         report = Report()
         for ghost, found in zip(by_ghost, results, strict=True):
-            if found is None:
-                report.silent.append(ghost)
-            else:
+            if isinstance(found, TimeoutError):
+                report.is_pending = True
+            if isinstance(found, list):
                 report.work += found
+            else:
+                report.silent.append(ghost)
         return report
 
     async def _ask_agent(
         self, name: str, query: Query, conversations: list[Conversation], sender: str
-    ) -> list[Work] | None:
+    ) -> list[Work] | TimeoutError | None:
         ghost = conversations[0].ghost
         context_ids = tuple(conversation.context_id for conversation in conversations)
         text = query.encode()
@@ -101,10 +103,11 @@ class Queries:
             chat=Chat(steer=True, conversations=context_ids),
         )
         timeout_s = LIST_TIMEOUT_S if query.action is Action.LIST else STOP_TIMEOUT_S
-        entries = None
-        with contextlib.suppress(TimeoutError):
+        try:
             async with asyncio.timeout(timeout_s):
                 entries = await self._exchange(submission)
+        except TimeoutError as error:
+            return error
         if entries is None:
             return None
         return [

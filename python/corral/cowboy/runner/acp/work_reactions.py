@@ -36,7 +36,7 @@ class Reactions:
                 case TurnFailed(error) if is_late:
                     self._post_failure(error)
                 case Turn.STARTED if is_late:
-                    self.late.count_own_turn()
+                    self.late.report_silent_turns()
                 case Turn.ENDED if is_late and self.connection.vendor.marks_own_cycles:
                     self.late.end_message()
         if is_late:

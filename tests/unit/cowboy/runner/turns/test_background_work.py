@@ -172,4 +172,5 @@ async def test_turns_that_post_nothing_still_reach_the_producer(runner, monkeypa
     states = ["running", "idle", "running"]
     turns = [sdk_message(subtype="session_state_changed", state=state) for state in states]
     await say(runner, "\n".join(["end", *turns]))
-    assert (await runner.continue_late()).result.reply == QUIET_REPLY.encode()
+    silence = (await runner.continue_late()).result
+    assert (silence.reply, silence.own_turns) == (QUIET_REPLY.encode(), 2)

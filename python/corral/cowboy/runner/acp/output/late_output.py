@@ -67,7 +67,6 @@ class LateOutput:
         self._route = Route()
         self._after_turn = ""
         self._after_attempt = 0
-        self._silent_turns = 0  # that the agent has started since the last post
         self._posted_s = 0.0
         self._failure = ""  # the cause of the last post, if that was a failure
         self._rate = RateLimit(plan.late_per_hour_max)
@@ -140,10 +139,10 @@ class LateOutput:
         if any(item.origin is account.prompter for item in account.items):
             account.starter = account.prompter
 
-    def count_own_turn(self) -> None:
+    def report_silent_turns(self) -> None:
         """Budgets and access are checked at each post, so silent turns post nothing visible."""
-        self._silent_turns += 1
-        if self._silent_turns > 1 and mono_s() >= self._posted_s + SILENT_TURNS_MAX_S:
+        is_due = mono_s() >= self._posted_s + SILENT_TURNS_MAX_S
+        if is_due and self._account.unreported_turns > 1:  # the newest may yet post
             self.post_nothing()
 
     def post_failure(self, error: str, failure: RunResult) -> None:
@@ -230,9 +229,11 @@ class LateOutput:
 
     def _store(self, turn: str, result: RunResult) -> None:
         """The last output of the work replaces the reserved notice."""
-        self._silent_turns = 0
         self._posted_s = mono_s()
         result = replace(result, cost_micros=self._take_cost_micros())
+        if result.outcome == RunOutcome.COMPLETED:
+            result = replace(result, own_turns=self._account.unreported_turns)
+            self._account.unreported_turns = 0
         replaced = None
         if not self.working:
             replaced = self._reserved

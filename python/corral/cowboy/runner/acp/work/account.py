@@ -79,6 +79,7 @@ class WorkAccount:
         self.items: list[Item] = []
         self.prompter = Origin()  # of the latest prompt
         self.starter = Origin()  # of what the agent does between prompts, as far as is known
+        self.unreported_turns = 0  # its own, since the producer was last told
         self.has_had_goal = False
         self.reports_subagents = False  # it has reported one
         self._has_had_timer = False
@@ -313,9 +314,10 @@ class WorkAccount:
     def _await_command(self, sign: Started) -> None:
         if sign.call_id in self._open_calls:
             self._open_calls[sign.call_id].is_background = True
-        if (call := self.log.find_call(sign.call_id)) and len(self._awaited) < ITEMS_MAX:
+        if call := self.log.find_call(sign.call_id):
             call.is_outlived = True
-            self._awaited[sign.key] = call
+            if len(self._awaited) < ITEMS_MAX:
+                self._awaited[sign.key] = call
             for item in self.items:
                 if item.call is call:
                     item.settles_ms = 0
@@ -366,6 +368,7 @@ class WorkAccount:
             self._begin_own_turn()
 
     def _begin_own_turn(self) -> None:
+        self.unreported_turns += 1
         if self.vendor.pursues_goals_alone:
             goal = self._find(GOAL_KEY) or self._add(WorkKind.GOAL, "")
             goal.key = GOAL_KEY
