@@ -29,7 +29,12 @@ PROGRAM_ARGUMENTS = {"claude": b"--input-format", "codex": b"app-server"}
 
 def call(tool, **arguments):
     """Text arguments are escaped, so that only a subagent's model sees directives in them."""
-    escaped = json.dumps(arguments)[1:-1].replace("{", "\\u007b").replace("}", "\\u007d")
+    escaped = (
+        json.dumps(arguments)[1:-1]
+        .replace("{", "\\u007b")
+        .replace("}", "\\u007d")
+        .replace(" NEXT ", " \\u004eEXT ")
+    )
     return "CALL{{" + tool + " {" + escaped + "} }}"
 
 
@@ -133,7 +138,12 @@ async def test_each_kind_of_work_is_listed_and_stays_stopped(chain, chat):
         await chat.ask("/goal pass the tests")
         await chat.sees("pursuing")
         await until_true(lambda: len(chain.lab.prompts("pursuing")) > 2, PATIENCE_S, "own turns")
-        names = ["the command `./job slow`", "the subagent `helper`", "the goal `pass the tests`"]
+        names = [
+            "the command `./job slow`",
+            "the subagent `Helper`",
+            "the command `./job sub`",
+            "the goal `pass the tests`",
+        ]
 
     status = await chat.command("!status")
     stopped = await chat.command("stop")
@@ -170,12 +180,27 @@ async def test_new_ends_goals_and_timers_but_no_command(chain, chat):
 async def test_a_stop_of_a_request_ends_its_subagent_and_spares_a_server(chain, chat):
     await chat.ask(in_background(chain.agent, "./job dev") + " THEN{{one}}")
     await chat.final("one")
-    await chat.ask(in_subagent(chain.agent, "./job helper") + " THEN{{two}} HOLD{{never}}")
+    task = in_subagent(chain.agent, "./job helper}} NEXT RUN{{./job next")
+    await chat.ask(task + " THEN{{two}} HOLD{{never}}")
     await chain.wait_for_job("helper")
     await chat.ask("!stop")
-    await chat.final("A further `!stop` ends")
-    assert "./job dev" in await chat.command("!stop")
+    assert "may still run" not in (await chat.final("A further `!stop` ends"))["body"]
+    assert await chat.command("!stop") == "Ended: the command `./job dev`."
     await chain.assert_still()
+    assert not (chain.lab.work / "next.ticks").exists()
+
+
+async def test_a_subagents_usage_limit_is_a_failure(chain, chat):
+    earlier = len(chain.lab.tool_results())
+    await chat.ask(in_subagent(chain.agent, "./job limited") + " THEN{{I will push}}")
+    await chain.wait_for_job("limited")
+    await until_true(lambda: chain.lab.tool_results()[earlier:], PATIENCE_S, "the parent's reply")
+    with chain.lab.usage_limit(time.time() + 3600):
+        (chain.lab.work / "limited.go").touch()
+        await chat.final("limit is reached")
+    assert (await chat.final("I will push"))["body"] == "I will push"
+    assert await chat.command("!status") == "No open requests in this room."
+    await chat.command("!stop")
 
 
 @pytest.mark.parametrize("victim", ["program", "adapter", "runner"])

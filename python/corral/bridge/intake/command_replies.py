@@ -82,6 +82,7 @@ _DIRECT_WELCOME: Final = (
     "Hi, I am {name}, an agent. While we are alone here, just write to me. "
     "`!help` lists the commands."
 )
+NO_REQUESTS: Final = "No open requests in this room."
 _SEND_HELP_ANYWAY: Final = "To send me just the word help, put it in quotes."
 _STATES: Final = {
     State.PENDING: "queued",
@@ -222,7 +223,7 @@ def format_status(
     jobs: Sequence[Mapping[str, Any]], agents: Mapping[str, AgentProfile] | None = None
 ) -> str:
     if not jobs:
-        return "No open requests in this room."
+        return NO_REQUESTS
     names = {key: agent.name for key, agent in (agents or {}).items()}
     lines = ["Open requests:"]
     for number, job in enumerate(jobs, 1):

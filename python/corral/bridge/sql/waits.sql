@@ -78,5 +78,6 @@ SELECT ghost, state, step, age_s,
             WHEN state = 'awaiting_task' AND held THEN 'operator'
             WHEN state = 'awaiting_task' AND error_code = 'task_not_started' THEN 'delivery'
        END AS waits_for,
-       CASE WHEN origin = 'message' THEN sender ELSE origin || ' ' || origin_name END AS sender
+       CASE WHEN origin IN ('message', 'late') AND sender <> '' THEN sender
+            ELSE origin || ' ' || origin_name END AS sender
   FROM waits WHERE room = $4 ORDER BY seq;

@@ -32,7 +32,6 @@ _FALLBACK_NOTICE: Final = (
     "\n\n> **Auto mode unavailable:** the selected model does not support Auto mode; "
     "using Accept edits instead.\n\n"
 )
-_OWN_ORIGINS: Final = ("task-notification", "peer", "coordinator", "observer", "observer-activity")
 _OWN_TEXTS: Final = ("<command-", "<local-command-", "<bash-", "<task-", "[Request interrupted")
 _FAILURES: Final = {
     "authentication_failed": Failure.LOGIN,
@@ -216,7 +215,7 @@ class Claude(Vendor):
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
         meta = as_object(item.get("_meta"))
-        if as_object(meta.get("_claude/origin")).get("kind") in _OWN_ORIGINS:
+        if as_object(meta.get("_claude/origin")).get("kind") in claude_work.OWN_ORIGINS:
             yield Mark.OWN_CYCLE_END
         if as_object(meta.get("claudeCode")).get("parentToolUseId"):
             yield Mark.SUBAGENT

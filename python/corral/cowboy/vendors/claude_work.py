@@ -29,6 +29,7 @@ SETTINGS: Final = {
         ]
     }
 }
+OWN_ORIGINS: Final = ("task-notification", "peer", "coordinator", "observer", "observer-activity")
 _RESULTS: Final = {"completed": Result.FINISHED, "failed": Result.FAILED}
 _WAKEUP_KEY: Final = "wakeup"  # a new one replaces the last
 
@@ -45,7 +46,7 @@ def read_sdk_message(message: Mapping[str, Any]) -> list[Sign]:
         case {"subtype": "session_state_changed"}:
             return [Turn.STARTED]
         case {"type": "result", "is_error": True, "result": str(error)}:
-            return [TurnFailed(error)]
+            return [TurnFailed(error, as_object(message.get("origin")).get("kind") in OWN_ORIGINS)]
     return []
 
 

@@ -38,6 +38,7 @@ NAME: Final = "@agentclientprotocol/codex-acp"
 _HOME: Final = ("CODEX_HOME", ".codex")
 _ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
 _QUOTA_CODE: Final = "-32003 "  # since adapter 2.14, which sends no `codexErrorInfo` with it
+_OF_SUBAGENT: Final = {"corral": "subagent"}
 _EXIT_CODE: Final = "1001 "
 _DIFF_MAX_BYTES: Final = 1024 * 1024  # the adapter leaves out a larger one
 _OUTSIDE_SANDBOX: Final = "It runs outside Codex's sandbox."
@@ -133,6 +134,7 @@ class Codex(Vendor):
         "full-access": Freedom.FULL,  # likewise
     }
     program_argument = "app-server"
+    wants_subagent_sessions = True
     _has_failed = False
 
     def __init__(self, name: str = "", version: str = "") -> None:
@@ -140,6 +142,22 @@ class Codex(Vendor):
         self.keeps_interrupted_calls = self.version is not None and self.version >= (2, 13)
         self.has_goals = name == NAME
         self.pursues_goals_alone = name == NAME
+        self._subagents = codex_work.Subagents()
+
+    def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
+        return str(request.get("sessionId")) in self._subagents.titles
+
+    def translate_child_update(
+        self, session_id: object, update: dict[str, Any]
+    ) -> dict[str, Any] | None:
+        is_work = update.get("sessionUpdate") in (
+            "tool_call",
+            "tool_call_update",
+            "subagent_update",
+        )
+        if not is_work or str(session_id) not in self._subagents.titles:
+            return None
+        return update | {"_meta": as_object(update.get("_meta")) | _OF_SUBAGENT}
 
     def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
         is_text = update.get("sessionUpdate") == "agent_message_chunk"
@@ -163,6 +181,8 @@ class Codex(Vendor):
         match update.get("_meta"):
             case {"codex": {"threadStatus": {"type": "active" | "systemError" as status}}}:
                 self._has_failed = status == "systemError"
+        if update.get("sessionUpdate") == "subagent_update":
+            return self._subagents.translate(update)
         return update
 
     def explain_command(
@@ -174,6 +194,7 @@ class Codex(Vendor):
         if tool_call.get("kind") != "execute" or not command or "url" in raw_input:
             return CommandFacts()
         arguments: dict[str, str] = {}
+        session_id = str(session_id).rpartition(":")[2]  # a subagent's ends in its own thread's
         if isinstance(command, str) and SESSION_ID.fullmatch(str(session_id)):
             root = self.locate_sessions(environment)
             if files := self.list_session_files(root, str(session_id)):
@@ -276,6 +297,8 @@ class Codex(Vendor):
                 yield Mark.SECRET
             case {"codex": {"error": {"willRetry": True}}}:
                 yield Mark.RETRY
+            case {"corral": "subagent"}:
+                yield Mark.SUBAGENT
         if item.get("kind") == "think" and item.get("title") == "Compact conversation":
             yield Mark.COMPACTION
 

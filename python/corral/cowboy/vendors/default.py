@@ -145,6 +145,7 @@ class Vendor:
 
     program_argument = ""  # in the command line of the program that the adapter talks to
     commands_outlive_program = False
+    wants_subagent_sessions = False  # nothing else reports a subagent's failure, or stops it
     has_goals = False  # it has `/goal`, and its adapter `_session/goal`
     pursues_goals_alone = False  # by starting turns, also after a session is restored
 
@@ -154,6 +155,12 @@ class Vendor:
         Without `has_timers`, no timer may fire, not even one that the session has stored.
         """
         return {}
+
+    def translate_child_update(
+        self, session_id: object, update: dict[str, Any]
+    ) -> dict[str, Any] | None:
+        """Return a subagent's update as its parent's, if it is about work and no mere text."""
+        return None
 
     def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
         """Return what a notification other than `session/update` says about the agent's work."""

@@ -24,6 +24,7 @@ class Started(NamedTuple):
     due_ms: int = 0  # the Unix time at which a timer first fires, if that is known
     repeats: bool = False
     is_stored: bool = False  # a process that restores the session would revive it
+    is_session: bool = False  # `key` names a subagent's session, which `session/cancel` stops
 
 
 class Ended(NamedTuple):
@@ -35,6 +36,7 @@ class TurnFailed(NamedTuple):
     """The agent could not use its model. It has also written the `error` as a message."""
 
     error: str
+    is_own: bool = False  # the turn was no prompt's, even if a prompt is open
 
 
 class Turn(Enum):

@@ -13,6 +13,7 @@ from corral.bridge.incoming import NoticeKind
 from corral.bridge.intake.background import rules, texts
 from corral.bridge.intake.background.queries import Queries, Report, Work
 from corral.bridge.intake.background.rules import Speaker
+from corral.bridge.intake.command_replies import NO_REQUESTS
 from corral.bridge.intake.visibility import sent_ms
 from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.limits import Policy
@@ -64,7 +65,7 @@ class WorkNotices:
     ) -> str | Problem | None:
         """Return the notice's text. It is the `usual` one if there is no background work."""
         if row["kind"] == NoticeKind.STATUS:
-            return _join(usual, await self._list_work(row, conversations))
+            return await self._list_work(row, conversations, usual)
         if row["kind"] == NoticeKind.NOTHING_TO_CANCEL:
             return await self._stop_work(row, conversations, usual)
         is_new = row["kind"] == NoticeKind.END_LOOPS
@@ -76,10 +77,15 @@ class WorkNotices:
             return None
         return _join(_CAUSES.get(row["kind"]), self._format_fates(row, report.work))
 
-    async def _list_work(self, row: Row, conversations: list[Conversation]) -> str:
+    async def _list_work(
+        self, row: Row, conversations: list[Conversation], requests: str | None
+    ) -> str:
         report = await self._send_list(row, conversations)
+        silence = texts.format_silence(report.silent, self.names)
+        if not report.work:
+            return _join(requests, silence)
         listed = texts.format_list(report.work, self.names, lambda work: self._may_read(row, work))
-        return _join(listed if report.work else "", texts.format_silence(report.silent, self.names))
+        return _join("" if requests == NO_REQUESTS else requests, listed, silence)
 
     async def _stop_work(
         self, row: Row, conversations: list[Conversation], usual: str | None

@@ -14,7 +14,6 @@ TOO_EARLY: Final = (
 )
 ELSEWHERE: Final = "You have more background work in another conversation; `!status` lists it."
 NOT_YOURS: Final = "Only its owner or a room's admin can stop the background work here."
-TIMERS_OFF: Final = "For later work, use `!schedule`."
 _HEADINGS: Final = {
     Fate.ENDED: "Ended",
     Fate.DEFERRED: "Goes on until other work in the same process has ended",
@@ -44,8 +43,6 @@ def format_fates(stopped: Sequence[Work], may_read: MayRead) -> str:
             names[LINES_MAX:] = [f"and {len(names) - LINES_MAX} more"]
         if names:
             sentences.append(f"{heading}: {', '.join(names)}.")
-    if any(work.entry.kind is WorkKind.TIMER for work in stopped):
-        sentences.append(TIMERS_OFF)
     return " ".join(sentences)
 
 

@@ -21,7 +21,7 @@ from corral.cowboy.runner.supervision.launcher import Launched, Launcher
 from corral.cowboy.runner.supervision.store import RecordPhase
 from corral.cowboy.shapes import as_object
 from corral.cowboy.vendors.default import Vendor
-from corral.cowboy.vendors.registry import VENDORS, find_vendor
+from corral.cowboy.vendors.registry import VENDORS, find_command_vendor, find_vendor
 from corral.cowboy.vendors.work_signs import Sign
 
 ACP_VERSION = 1
@@ -105,7 +105,11 @@ class Connection:
         writer, reader = await self.process.start()
         self._rpc = RpcPeer(writer, reader, on_request, read_update)
         # Where the operator denies everything, nobody expects a question.
-        offered: object = {} if self.plan.permissions == "deny" else {"elicitation": {"form": {}}}
+        offered: dict[str, object] = {}
+        if self.plan.permissions != "deny":
+            offered["elicitation"] = {"form": {}}
+        if find_command_vendor(self.plan.command).wants_subagent_sessions:
+            offered["subagents"] = {}
         self.hello = await self.call(
             "initialize", protocolVersion=ACP_VERSION, clientCapabilities=offered
         )

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from corral.core.chat.commands import NOT_RUN
 from corral.core.crashpoints import crashpoint
-from corral.core.wire import leftovers
 from corral.core.wire.work import WorkKind
 from corral.cowboy.quiet import QUIET_REPLY
 from corral.cowboy.redaction import Secrets
@@ -321,8 +320,9 @@ class Conversation:
         self.late.flush()  # a prompt may be waiting for that
         expects_cost = prompt.is_running and self.connection.vendor.reports_cost_after_cancel
         self.session.cost_reported.clear()
-        self.account.begin_stop()
-        await self.stopper.end_goal_before_cancel(prompt.asker)
+        if self.closing is None or prompt.is_running:
+            origin = self.account.prompter if ends_commands else self.account.starter
+            await self.stopper.prepare_cancel(origin, is_own_turn=not ends_commands)
         if ends_commands:
             with self.processes.suspend_parents():
                 await self._ask_agent_to_stop()
@@ -411,7 +411,7 @@ class Conversation:
         if has_ended_commands:
             warning = self.describe_leftovers()
         else:
-            warning = leftovers.KEPT if self.processes.has_commands() else ""
+            warning = self.stopper.describe_background(self.current)
         if warning and self.late.enabled:
             transcript = self._new_transcript()
             transcript.add_paragraph(warning)
@@ -487,6 +487,7 @@ class Conversation:
         self.work.end_prompt(finished=prompt.has_stop_reason and not was_aborted)
         if isinstance(prompt.result, AgentError):
             self._failures += 1
+            self.late.held_failure = None  # the request's own notice says enough
         elif prompt.is_running:
             self._failures = 0
         prompt.mark_ended()

@@ -1,5 +1,6 @@
 """End an agent's work, each kind in its own way. The table is in `work.account`."""
 
+import asyncio
 import contextlib
 from collections.abc import Collection
 from enum import Enum, auto
@@ -13,10 +14,12 @@ from corral.cowboy.runner.acp.request_processes import Table
 from corral.cowboy.runner.acp.session.live_session import Session
 from corral.cowboy.runner.acp.work import commands
 from corral.cowboy.runner.acp.work.account import WorkAccount
-from corral.cowboy.runner.acp.work.items import Item
+from corral.cowboy.runner.acp.work.items import Item, Origin
 from corral.cowboy.runner.supervision import termination
 from corral.cowboy.runner.supervision.processes import Process
 
+SUBAGENT_GRACE_S = 2.0  # for the agent to confirm a subagent's stop
+SUBAGENT_POLL_S = 0.02
 REACTION_MAX_S = 60.0  # for an agent to react by itself to the end of a background command
 
 
@@ -56,19 +59,34 @@ class Stopper:
         with contextlib.suppress(OSError):
             await self._connection.notify("session/cancel", sessionId=self._session.id)
 
+    async def cancel_subagents(self, items: Collection[Item]) -> None:
+        """Stop them before their commands, whose end they would take for a result."""
+        sessions = [item for item in items if item.is_session]
+        with contextlib.suppress(OSError):  # includes the timeout
+            async with asyncio.timeout(SUBAGENT_GRACE_S):
+                for item in sessions:
+                    await self._connection.notify("session/cancel", sessionId=item.key)
+                while any(item in self._account.items for item in sessions):  # noqa: ASYNC110
+                    await asyncio.sleep(SUBAGENT_POLL_S)
+
+    async def prepare_cancel(self, origin: Origin, *, is_own_turn: bool) -> None:
+        """End what would go on after a cancel: the request's subagents, and its sender's goal."""
+        self._account.begin_stop()
+        goals = self._account.list_items(WorkKind.GOAL)
+        is_senders = all(goal.origin.sender == origin.sender for goal in goals)
+        # The model may have set a goal that shows in no turn yet.
+        if self._session.id and self._connection.vendor.pursues_goals_alone and is_senders:
+            await self.end_goal()
+        await self.cancel_subagents([item for item in self._account.items if item.origin is origin])
+        if is_own_turn:
+            await self.cancel_turn()
+
     async def end_goal(self) -> bool:
         if not await self._connection.end_goal(self._session.id):
             return False
         self._account.remove(self._account.list_items(WorkKind.GOAL))
         self._account.has_had_goal = False
         return True
-
-    async def end_goal_before_cancel(self, asker: bytes | None) -> None:
-        """Spare another sender's goal. The model may have set one that shows in no turn yet."""
-        goals = self._account.list_items(WorkKind.GOAL)
-        is_askers = all(goal.origin.sender == asker for goal in goals)
-        if self._session.id and self._connection.vendor.pursues_goals_alone and is_askers:
-            await self.end_goal()
 
     async def end_goal_after_cancel(self) -> None:
         """A goal that the agent pursues only during prompts would take over the next one."""
@@ -92,12 +110,20 @@ class Stopper:
         of_processes = account.processes.describe_leftovers(has_delegated=may_go_on)
         sentences = [of_processes]
         earlier = [] if is_closed else account.list_earlier_work()
-        if any(item.kind is not WorkKind.COMMAND for item in earlier):
+        if earlier and leftovers.EARLIER_RUN not in of_processes:
             sentences.append(leftovers.EARLIER_WORK)
         is_askers = any(item.origin.sender == prompt.asker for item in earlier)
         if prompt.chat.place and (is_askers or leftovers.MAY_RUN in of_processes):
             sentences.append(leftovers.STOP_AGAIN)
         return " ".join(filter(None, sentences))
+
+    def describe_background(self, prompt: Prompt) -> str:
+        """Likewise, after a stop at a question of background work, which ends no command."""
+        if not self._account.has_work():
+            return ""
+        has_commands = bool(self._account.list_items(WorkKind.COMMAND))
+        sentence = leftovers.KEPT if has_commands else leftovers.EARLIER_WORK
+        return f"{sentence} {leftovers.STOP_AGAIN}" if prompt.chat.place else sentence
 
     def choose_method(self, chosen: Collection[Item]) -> Method:
         vendor = self._connection.vendor
@@ -118,6 +144,7 @@ class Stopper:
         kinds = {item.kind for item in chosen}
         if WorkKind.GOAL in kinds and self._connection.vendor.pursues_goals_alone:
             await self.end_goal()
+        await self.cancel_subagents(chosen)
         if not is_busy and not kinds.isdisjoint((WorkKind.GOAL, WorkKind.TURN)):
             await self.cancel_turn()
             self._account.remove(self._account.list_items(WorkKind.TURN))

@@ -65,6 +65,9 @@ class UpdateRouter:
         if has_mark(update, Mark.MODE_FALLBACK) and self._session.settings.reports_fallback:
             return  # every new process would repeat it
         is_ours = session_id == self._session.id
+        if of_child := self._connection.vendor.translate_child_update(session_id, update):
+            update = of_child
+            is_ours = True
         if is_ours:
             update = self._connection.vendor.translate_update(update)
             self._connection.signs.update(update)

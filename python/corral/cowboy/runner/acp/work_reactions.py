@@ -13,7 +13,7 @@ from corral.cowboy.runner.acp.work.account import WorkAccount
 from corral.cowboy.runner.acp.work.record import SCHEDULES
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.outcome import notice
-from corral.cowboy.runner.protocol import RunOutcome
+from corral.cowboy.runner.protocol import RunOutcome, RunResult
 from corral.cowboy.vendors.work_signs import Sign, Started, Turn, TurnFailed
 
 USE_SCHEDULES = "Use `!schedule` for later work."
@@ -34,7 +34,10 @@ class Reactions:
                 case Started(kind=WorkKind.TIMER):
                     self._check_timer(sign, prompt)
                 case TurnFailed(error) if is_late:
-                    self._post_failure(error)
+                    self.late.post_failure(error, self._build_failure(error))
+                case TurnFailed(error, is_own=True) if self.late.enabled:
+                    prompt.transcript.remove_ending(error)
+                    self.late.held_failure = self._build_failure(error)
                 case Turn.STARTED if is_late:
                     self.late.report_silent_turns()
                 case Turn.ENDED if is_late and self.connection.vendor.marks_own_cycles:
@@ -60,14 +63,13 @@ class Reactions:
         limit_s = self.connection.plan.background_timeout_s
         return limit_s if prompt.is_running else limit_s - self.late.idle_s
 
-    def _post_failure(self, error: str) -> None:
+    def _build_failure(self, error: str) -> RunResult:
         signs = self.connection.signs
         signs.resets_at_ms = 0
         cause = self.connection.describe_error("session/prompt", error)
-        failure = replace(
+        return replace(
             notice(RunOutcome.AGENT_ERROR, cause),
             stderr_tail=error.encode(errors="replace"),
             resets_at_ms=signs.resets_at_ms,
             safe_stop_ms=wall_ms() if self.connection.plan.auto_continue else 0,
         )
-        self.late.post_failure(error, failure)

@@ -166,6 +166,14 @@ async def test_an_error_in_a_turn_of_its_own_is_a_failure_and_no_report(runner):
     assert failure.safe_stop_ms
 
 
+async def test_such_an_error_during_a_prompt_follows_the_reply(runner):
+    await runner.start(command=CLAUDE, late_output=True)
+    origin = {"kind": "task-notification"}
+    failure = sdk_message(type="result", is_error=True, result="overloaded", origin=origin)
+    assert await say(runner, f"I will push.\noverloaded\n{failure}") == "I will push."
+    assert (await runner.wait_for(Late)).result.outcome == "agent_error"
+
+
 async def test_turns_that_post_nothing_still_reach_the_producer(runner, monkeypatch):
     monkeypatch.setattr(late_output, "SILENT_TURNS_MAX_S", 0)
     await runner.start(command=CLAUDE, late_output=True)

@@ -67,6 +67,7 @@ class LateOutput:
         self._route = Route()
         self._after_turn = ""
         self._after_attempt = 0
+        self.held_failure: RunResult | None = None  # of its own turn; it follows the next reply
         self._posted_s = 0.0
         self._failure = ""  # the cause of the last post, if that was a failure
         self._rate = RateLimit(plan.late_per_hour_max)
@@ -120,6 +121,9 @@ class LateOutput:
         self._after_turn = request.turn
         self._after_attempt = request.attempt
         self.turn_ended_s = mono_s()
+        if self.held_failure is not None:
+            self.post(self._spool.new_id(), self.held_failure)
+            self.held_failure = None
 
     def begin_prompt(self, sender: bytes | None) -> None:
         """Raises `OSError`."""

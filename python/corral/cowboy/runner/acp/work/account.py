@@ -46,6 +46,7 @@ class _OpenCall:
     facts: dict[str, str]
     is_own: bool  # it belongs to no prompt
     is_background: bool = False  # as its vendor says
+    has_item: bool = False  # its processes are listed already
 
     @property
     def runs_command(self) -> bool:
@@ -170,12 +171,7 @@ class WorkAccount:
 
     def end_prompt(self) -> None:
         """Commands that still run are background work now, even if their calls are open."""
-        trees = self._assign_processes()
-        waiting = [call for call in self._open_calls.values() if call.runs_command]
-        for call, tree in zip(waiting, trees, strict=False):
-            self._add_command([tree], call.text)
-        for tree in trees[len(waiting) :]:
-            self._add_command([tree])
+        self._adopt(self._assign_processes())
         self._open_calls.clear()
         self._is_prompting = False
         self._is_prompt_lost = self._has_died()
@@ -189,9 +185,8 @@ class WorkAccount:
     def scan(self, grace_s: float, *, adopts: bool = False) -> None:
         """Look at the processes. Once no work is left, the agent has `grace_s` to react."""
         trees = self._assign_processes()
-        if adopts or not (self._is_prompting or self._has_running_call()):
-            for tree in trees:
-                self._add_command([tree])
+        if adopts or not self._is_prompting:
+            self._adopt(trees)
         self._review(grace_s)
 
     def update(self, update: Mapping[str, Any], *, is_logged: bool) -> list[Sign]:
@@ -243,7 +238,12 @@ class WorkAccount:
         return call
 
     def _has_running_call(self) -> bool:
-        return any(call.runs_command for call in self._open_calls.values())
+        return bool(self._list_running_calls())
+
+    def _list_running_calls(self) -> list[_OpenCall]:
+        return [
+            call for call in self._open_calls.values() if call.runs_command and not call.has_item
+        ]
 
     # ------------------------------------------------------------ commands
 
@@ -262,6 +262,15 @@ class WorkAccount:
                 self._drop_command(item)
         return commands.group_trees(left, self.processes.agent_sessions)
 
+    def _adopt(self, trees: list[Tree]) -> None:
+        """Make an item of each command. Open calls give theirs a name, oldest first."""
+        calls = self._list_running_calls()
+        for call, tree in zip(calls, trees, strict=False):
+            self._add_command([tree], call.text)
+            call.has_item = True
+        for tree in trees[len(calls) :]:
+            self._add_command([tree])
+
     def _drop_command(self, item: Item) -> None:
         self.items.remove(item)
         if item.call is not None and wall_ms() < item.settles_ms:
@@ -269,8 +278,10 @@ class WorkAccount:
 
     def _add_command(self, trees: list[Tree], text: str = "") -> Item:
         members = [process for tree in trees for process in tree]
-        text = text or self._summarise(" ".join(read_arguments(members[-1].pid)))
         item = self._add(WorkKind.COMMAND, text)
+        if not text:
+            item.text = self._summarise(" ".join(read_arguments(members[-1].pid)))
+            item.is_unnamed = True
         item.processes = {process.key for process in members}
         item.sessions = {process.session for process in members} - self.processes.agent_sessions
         return item
@@ -291,10 +302,11 @@ class WorkAccount:
         self._review(math.inf)
 
     def _disown_recent(self) -> None:
-        """A report can be read after the next call has started, whose process it then took."""
+        """A call's process can be seen before the call, and is then taken for something else."""
         for item in self.list_items(WorkKind.COMMAND):
             has_shell = any(pid in item.sessions for pid, _ in item.processes)
-            if has_shell and wall_ms() < item.settles_ms:
+            is_new = item.is_unnamed and wall_ms() < item.started_ms + SETTLE_MS
+            if is_new or (has_shell and wall_ms() < item.settles_ms):
                 self._drop_command(item)
 
     def _let_settle(self, item: Item) -> None:
@@ -329,6 +341,7 @@ class WorkAccount:
         item.key = sign.key
         item.text = self._summarise(sign.text) or item.text
         item.is_stored = sign.is_stored
+        item.is_session = sign.is_session
         item.due_ms = 0 if sign.repeats else sign.due_ms
         item.expires_ms = item.due_ms + TIMER_DELAY_MS if item.due_ms else 0
         call = self.log.find_call(sign.call_id)
@@ -350,8 +363,7 @@ class WorkAccount:
             call = item.call
         trees = self._assign_processes()
         if not self._has_running_call():  # a subagent may have left commands
-            for tree in trees:
-                self._add_command([tree])
+            self._adopt(trees)
         if call is None or sign.result is Result.UNKNOWN:
             return
         survivor = next((item for item in self.items if item.call is call), None)

@@ -30,9 +30,11 @@ class Item:
     key: str = ""  # the vendor's name for it
     call: Call | None = None  # that started it, if a prompt made that call
     is_doomed: bool = False  # it was stopped, and ends as soon as no other work would end with it
+    is_session: bool = False  # of a subagent: `session/cancel` takes its key
     # Of a command:
     processes: set[Key] = field(default_factory=set)
     sessions: set[int] = field(default_factory=set)
+    is_unnamed: bool = False  # no call has named it, so `text` is a command line from /proc
     settles_ms: int = 0  # processes that exit by then were only the tail of their call
     # Of a timer or a goal:
     due_ms: int = 0  # of a timer that fires once
