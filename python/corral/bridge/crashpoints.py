@@ -38,7 +38,7 @@ CANCEL_CALLED = register("bridge.cancel.answered", "the agent accepted a cancel;
 ANSWER_CALLED = register("bridge.continuation.answered", "the agent has the answer, not recorded")
 ROOM_NOTICE = register("rooms.notice.committed", "a room notice is committed, but not sent")
 ROOM_NOTICE_SENT = register("rooms.notice.sent", "a room notice is sent, but not recorded")
-WORK_STOPPED = register("rooms.work.stopped", "background work is ended; the room is not told")
+WORK_STOPPED = register("work.notice.due", "background work is ended; the room is not told")
 DOWNLOADED = register(
     "rooms.attachment.downloaded", "files are downloaded; the agent is not called"
 )

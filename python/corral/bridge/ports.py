@@ -192,11 +192,7 @@ class Card:
     has_commands: bool = field(default=False, compare=False)  # see `core.wire.commands`
     declared_kind: AgentKind | None = field(default=None, compare=False)
     missing_commands: tuple[str, ...] = field(default=(), compare=False)
-
-    @property
-    def has_background_work(self) -> bool:
-        """Whether it may work outside its requests, and can be asked about that."""
-        return self.steering and self.agent_kind is AgentKind.ACP
+    has_background_work: bool = field(default=False, compare=False)  # see `core.wire.work`
 
     @property
     def agent_kind(self) -> AgentKind | None:

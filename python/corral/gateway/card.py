@@ -9,6 +9,7 @@ from corral.core.chat.commands import AgentKind
 from corral.core.wire import a2a, commands, waits
 from corral.core.wire.schedule_requests import CONTEXT_KEY
 from corral.core.wire.steering import STEERING_URI
+from corral.core.wire.work import WORK_URI
 from corral.gateway.domain import DAY_S, RESPONSE_MAX_BYTES
 
 _BEARER: Final = {"httpAuthSecurityScheme": {"scheme": "Bearer"}}
@@ -54,6 +55,9 @@ def build_card(
     extensions.append(_build_extension(a2a.CHAT_URI, about, shared))
     about = "With `steer` in its chat, a message goes to its sender's running turn or is rejected."
     extensions.append(_build_extension(STEERING_URI, about, {}))
+    if profile.kind is AgentKind.ACP or profile.approval_timeout_s:  # no other kind has that
+        about = "A steering message can list or end the work that goes on outside its tasks."
+        extensions.append(_build_extension(WORK_URI, about, {}))
     extensions.append(_describe_commands(profile))
     extensions += _describe_limits(profile, wait_timeout_s)
     if profile.schedule_tool:

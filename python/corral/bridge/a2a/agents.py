@@ -79,6 +79,7 @@ class HttpAgents:
             schedule_context=card.schedule_context,
             chat=card.chat,
             steering=card.steering,
+            has_background_work=card.has_background_work,
             late_output=card.late_output,
             has_commands=card.has_commands,
             declared_kind=card.agent_kind,

@@ -20,6 +20,7 @@ from corral.core.text import storable
 from corral.core.wire import a2a, commands, waits
 from corral.core.wire.schedule_requests import CONTEXT_KEY
 from corral.core.wire.steering import STEERING_URI
+from corral.core.wire.work import WORK_URI
 
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
 SIZE_MAX_BYTES: Final = 64 * 1024 * 1024  # a card cannot raise a limit further
@@ -74,6 +75,7 @@ class AgentCard:
     prompt_max_bytes: int | None = None
     response_max_bytes: int | None = None
     steering: bool = False
+    has_background_work: bool = False
     has_commands: bool = False
     agent_kind: AgentKind | None = None
     missing_commands: tuple[str, ...] = ()
@@ -130,6 +132,7 @@ def parse(body: bytes) -> AgentCard:
         schedule_context=CONTEXT_KEY in uris,
         chat=bool(chats),
         steering=STEERING_URI in uris,
+        has_background_work=WORK_URI in uris,
         has_commands=bool(described),
         agent_kind=next((known for known in AgentKind if known == kind), None),
         missing_commands=tuple(name for name in missing if isinstance(name, str)),

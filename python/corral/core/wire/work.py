@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from corral.core.text import storable
 from corral.core.wire.status_facts import RESET_MAX_MS, read_number
 
+WORK_URI: Final = "urn:corral:a2a:background-work:1"  # a card extension
 ITEMS_MAX: Final = 64
 TEXT_MAX_CHARS: Final = 200
 _COMMAND: Final = "/corral-work "
