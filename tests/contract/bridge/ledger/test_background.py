@@ -1,0 +1,67 @@
+"""When the bridge asks an agent to end its background work, and when it must not."""
+
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.intake.background import texts
+from corral.core.wire import work
+from corral.core.wire.work import Action, Entry, Fate, WorkKind
+from tests.contract.bridge.ledger.chat import DIRECT
+from tests.contract.bridge.ledger.kit import ALICE, BOB
+
+pytestmark = pytest.mark.suite("quick")
+
+
+@pytest.fixture
+def stops(chat, monkeypatch):
+    """Give the agent a goal of Alice's, and return the stops that it gets."""
+    received = []
+    agent = chat.agent
+    agent.card_answer = ports.Card("agent", "1.0", steering=True, has_background_work=True)
+    send_message, get_task = agent.send, agent.get
+
+    async def send(submission):
+        query = work.decode_query(submission.text.encode())
+        if query is None:
+            return await send_message(submission)
+        goal = Entry(0, WorkKind.GOAL, "pass", ALICE, 5)
+        if query.action is not Action.LIST:
+            received.append(query)
+            goal = goal._replace(fate=Fate.ENDED)
+        report = work.encode_report([goal])
+        return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report))
+
+    async def get(name, task_id):
+        response = await get_task(name, task_id)
+        return ports.Task(replace(response.view, own_turns=1))
+
+    monkeypatch.setattr(agent, "send", send)
+    monkeypatch.setattr(agent, "get", get)
+    return received
+
+
+async def test_only_a_stop_after_the_reply_ends_work_and_so_does_a_loss_of_access(chat, stops):
+    await chat.start()
+    early = chat.add_message("!stop", room=DIRECT)
+    await chat.ask("reply x", room=DIRECT)
+    await chat.deliver(early)
+    await chat.wait_for_post(texts.TOO_EARLY[:20], DIRECT)
+    assert not stops
+    await chat.write("stop", room=DIRECT)
+    await chat.wait_for_post("Ended: the goal", DIRECT)
+
+    await chat.start(allowed_senders=[BOB])
+    await chat.wait_for_post("has lost access", DIRECT)
+    assert len(stops) == 2
+
+
+async def test_a_turn_of_its_own_that_uses_up_a_budget_ends_the_work(chat, stops):
+    await chat.start(unprompted_budget={"runs": 1})
+    await chat.ask("reply x", room=DIRECT)
+    context = await chat.ledger.fetchval("SELECT context_id FROM bridge_contexts")
+    task = await chat.agent.send(ports.Submission("scout", "m", context, None, "task 0 x", ALICE))
+    chat.agent.late.put_nowait(ports.LateTask(1, task.view.task_id, context, "", "", True, ALICE))
+    await chat.wait_for_post("A daily budget is used up", DIRECT)
+    assert [query.action for query in stops] == [Action.STOP]
