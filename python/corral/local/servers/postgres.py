@@ -5,6 +5,7 @@ The search order is `postgres` on PATH, Debian's version directories, and the wh
 """
 
 import contextlib
+import fcntl
 import functools
 import importlib.util
 import os
@@ -218,6 +219,16 @@ class PostgresServer(ServerProcess):
         if check_cluster(self.data):
             self._remove_stale_locks()
             return
+        # An `initdb` outlives a killed start. It inherits this lock, so the next start waits.
+        lock = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            with contextlib.suppress(OSError):  # NFS cannot lock a folder
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            self._create_cluster(lock, durable=durable)
+        finally:
+            os.close(lock)
+
+    def _create_cluster(self, lock: int, *, durable: bool) -> None:
         partial = self.data.with_suffix(_UNFINISHED)  # an interrupted initdb leaves no cluster
         for folder in (self.data, partial):
             shutil.rmtree(folder, ignore_errors=True)
@@ -225,7 +236,7 @@ class PostgresServer(ServerProcess):
         argv += ["--auth=trust", "--encoding=UTF8", "--locale=C"]
         if not durable:
             argv.append("--no-sync")
-        done = self._run(argv)
+        done = self._run(argv, lock)
         if done.returncode != 0:
             raise UnavailableError(
                 f"initdb of PostgreSQL {self.binaries.major} failed in {self.directory}: "
@@ -276,11 +287,12 @@ class PostgresServer(ServerProcess):
             shutil.copytree(libraries, beside, dirs_exist_ok=True)
         self._bin = copy / "bin"
 
-    def _run(self, argv: list[str]) -> subprocess.CompletedProcess[str]:
+    def _run(self, argv: list[str], *inherited: int) -> subprocess.CompletedProcess[str]:
         uid, gid = self._user or (None, None)
         return subprocess.run(
             argv,
             cwd=self.directory,
+            pass_fds=inherited,
             capture_output=True,
             text=True,
             check=False,
