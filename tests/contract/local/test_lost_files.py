@@ -12,6 +12,7 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person, shown
+from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from corral.local.stack.topology import passable_base
 from corral.local.stack.trial_room import find_room
@@ -290,3 +291,17 @@ def test_a_first_start_that_is_killed_can_be_repeated(reachable, moment):
     with shell.up(*options):
         assert "up: ready" in shell.printed
         assert shell.say(*UP, "--agent", "scout", "after") == "AFTER"
+
+
+def test_a_start_waits_for_the_initdb_that_a_killed_one_has_left(reachable):
+    server = PostgresServer(reachable / "pg", choose_postgres())
+    script = (
+        "import pathlib, sys; from corral.local.servers import postgres;"
+        "postgres.PostgresServer(pathlib.Path(sys.argv[1]), postgres.choose_postgres()).prepare()"
+    )
+    with subprocess.Popen([sys.executable, "-c", script, server.directory]) as first:
+        wait.until((reachable / "pg/data.new/PG_VERSION").exists, WAIT_S, "initdb")
+        first.kill()
+    server.start()
+    server.stop()
+    assert not (reachable / "pg/data.new").exists()
