@@ -25,6 +25,8 @@ class Failure:
     # When the run stopped, if its agent has `auto_continue` and may be continued from there: after
     # an error of its model, or after a kill while no tool call was open.
     safe_stop_ms: int = 0
+    is_outage: bool = False  # the model's server was overloaded or unreachable, so waiting may help
+    made_progress: bool = False  # the run finished a tool call before it failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +89,8 @@ def _read_failure(value: object) -> Failure | None:
         resets_at_ms=read_number(value.get("resets_at_ms"), RESET_MAX_MS),
         transcriber_failed=value.get("transcriber_failed") is True,
         safe_stop_ms=read_number(value.get("safe_stop_ms"), RESET_MAX_MS),
+        is_outage=value.get("is_outage") is True,
+        made_progress=value.get("made_progress") is True,
     )
 
 
