@@ -295,8 +295,8 @@ class AcpRunner(_Model):
     )
     auto_continue: bool = Field(
         default=False,
-        description="Let the bridge repeat a request by itself, at most twice: after a usage "
-        "limit, or a kill between tool calls.",
+        description="Let the bridge retry a request by itself: after a usage limit, an outage of "
+        "the model's server, or a kill or restart while no tool call runs.",
     )
     modes: tuple[Text, ...] = Field(
         default=("plan", "read-only"),

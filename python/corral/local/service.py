@@ -15,6 +15,7 @@ from typing import Any, Final
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.http import proxies
 from corral.cowboy import planned_restart
+from corral.cowboy.runner.restart_lock import announce_restart
 from corral.local import (
     account_up,
     cross_signing,
@@ -131,12 +132,14 @@ def _restart_unit(state: Mapping[str, str], configuration: Configuration, *, now
             return 130
         _note("restarting it …")
     if _is_called_by_service(state):
+        # Not announced: the retry of a task that restarts the service could restart it again.
         _systemctl("restart", "--no-block", UNIT)
         print("The service is restarting.")
         return 0
     (directory / FAILURE_FILE).unlink(missing_ok=True)
     try:
-        _systemctl("restart", UNIT)
+        with announce_restart(path.parent for path in _find_control_sockets(directory).values()):
+            _systemctl("restart", UNIT)
     except UnavailableError:
         if failure := _read_failure(directory):
             _note(failure)

@@ -222,15 +222,23 @@ class AgentLab(contextlib.ExitStack):
         """Let a reply continue past `HOLD{{gate}}`."""
         self._log.with_name(gate).touch()
 
-    @contextlib.contextmanager
     def usage_limit(self, resets_at):
         """Refuse every request meanwhile, and name this Unix time. Claude needs `SUBSCRIPTION`."""
-        limit = self._log.with_name("usage-limit")
-        limit.write_text(str(int(resets_at)))
+        return self._refuse_requests("usage-limit", int(resets_at))
+
+    def outage(self, status=529):
+        """Fail every request meanwhile. The status 0 cuts its connection instead."""
+        return self._refuse_requests("outage", status)
+
+    @contextlib.contextmanager
+    def _refuse_requests(self, name, number):
+        draft = self._log.with_name(f"{name}.new")
+        draft.write_text(str(number))
+        switch = draft.rename(self._log.with_name(name))
         try:
             yield
         finally:
-            limit.unlink()
+            switch.unlink()
 
     def prompts(self, part=""):
         """Return the user messages containing `part` that the model was asked to answer."""

@@ -12,6 +12,7 @@ Directives in the newest user message select the response:
 | `NEXT`               | separates tool calls that follow one another                    |
 | `LINES20`            | stream 20 numbered lines before the reply                       |
 | `HOLD{{gate}}`       | stop halfway until the file DIRECTORY/gate exists               |
+| `DRAFT{{gate}}`      | likewise, in the input of the last tool call (Anthropic only)   |
 | `BREAK{{text}}`      | the first time, stream the text and close the connection        |
 | `DELAY200`           | wait 200 ms first                                               |
 | `HTTP400`            | fail with that status; with a tool call, after its result       |
@@ -25,7 +26,8 @@ Directives in the newest user message select the response:
 In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default reply lists every
 `WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
 DIRECTORY/requests.jsonl. While DIRECTORY/usage-limit holds a reset time, every request gets its
-vendor's response to a subscription that is used up.
+vendor's response to a subscription that is used up. While DIRECTORY/outage holds an HTTP status,
+every request gets that, or a closed connection for 0.
 
 A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
 of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.
@@ -72,6 +74,7 @@ class Response:
     id: str = field(default_factory=lambda: uuid.uuid4().hex)
     model: str = ""
     is_cut: bool = False
+    input_gate: Path | None = None
 
 
 def transcript(body):
@@ -208,6 +211,15 @@ def anthropic_message(response, content):
     }
 
 
+def anthropic_input_deltas(response):
+    text = json.dumps(response.arguments)
+    if response.input_gate:
+        yield {"type": "input_json_delta", "partial_json": text[:-3]}
+        until(response.input_gate.exists, HOLD_MAX_S, "the gate of a call's input")
+        text = text[-3:]
+    yield {"type": "input_json_delta", "partial_json": text}
+
+
 def anthropic_events(response):
     blocks = []
     if response.chunks:
@@ -215,8 +227,7 @@ def anthropic_events(response):
         blocks.append(({"type": "text", "text": ""}, deltas))
     if response.tool:
         block = {"type": "tool_use", "id": response.id, "name": response.tool, "input": {}}
-        arguments = {"type": "input_json_delta", "partial_json": json.dumps(response.arguments)}
-        blocks.append((block, [arguments]))
+        blocks.append((block, anthropic_input_deltas(response)))
     yield {"type": "message_start", "message": anthropic_message(response, [])}
     for index, (block, deltas) in enumerate(blocks):
         yield {"type": "content_block_start", "index": index, "content_block": block}
@@ -330,9 +341,10 @@ class Handler(BaseHTTPRequestHandler):
         if role == "housekeeping":
             self.respond(answer_housekeeping(text, body), body)
             return
-        if (limit := directory / "usage-limit").exists():
-            self.send_usage_limit(int(limit.read_text()))
-            return
+        for name, refuse in (("usage-limit", self.send_usage_limit), ("outage", self.send_outage)):
+            with contextlib.suppress(FileNotFoundError):
+                refuse(int((directory / name).read_text()))
+                return
         if ending := find_ending(body):
             chunks = ["half an answ"] if ending == "CUT" else []
             self.respond(Response(chunks, is_cut=ending == "CUT"), body)
@@ -341,10 +353,13 @@ class Handler(BaseHTTPRequestHandler):
         if role == "running script":  # after 30 s, also of waiting for an approval
             self.respond(call_tool("wait", {"cell_id": text}, body), body)
             return
+        done = 0
         if role == "tool":
             roles = [author for author, _ in reversed(messages)]
             done = roles[: roles.index("user")].count("tool")
             call = tool_call(" ".join(prompt.split(" NEXT ")[done:]), body)
+        if call and done == prompt.count(" NEXT ") and (gate := argument("DRAFT", prompt)):
+            call.input_gate = directory / gate
         if call is None and (status := number("HTTP", prompt)):
             message = argument("ERROR", prompt) or "scripted failure"
             error = {"type": "invalid_request_error", "message": message}
@@ -388,6 +403,11 @@ class Handler(BaseHTTPRequestHandler):
             limit = {"status": "rejected", "reset": resets_at, "representative-claim": "five_hour"}
             headers = [(f"anthropic-ratelimit-unified-{k}", v) for k, v in limit.items()]
         self.send_json({"type": "error", "error": error}, 429, headers)
+
+    def send_outage(self, status):
+        if status:
+            error = {"type": "overloaded_error", "message": "Overloaded"}
+            self.send_json({"type": "error", "error": error}, status)
 
     def send_json(self, value, status=200, headers=()):
         self.send_head(status, "application/json", headers)

@@ -14,7 +14,8 @@ import pytest
 from click.testing import CliRunner
 
 from corral.cowboy import planned_restart
-from corral.local import cross_signing, say, unit_file
+from corral.cowboy.runner.restart_lock import is_restarting
+from corral.local import cross_signing, say, service, unit_file
 from corral.local.backups.outside import list_unusable
 from corral.local.lookup import Purpose, find_deployment
 from corral.local.sandbox import read_plan
@@ -262,6 +263,23 @@ def test_ctrl_c_during_the_wait_restarts_nothing_and_now_skips_the_wait(served, 
         assert jobs == ["restart corral.service"]
     asked = [call.args[0] for call in ask.call_args_list]
     assert asked == [served / base / "run/scout/control.sock"]
+
+
+def test_only_a_restart_from_outside_is_announced_to_the_runners(served, monkeypatch):
+    def record_job(*words, systemctl=service._systemctl):
+        if words[0] in ("restart", "stop"):
+            announced.append(is_restarting(served / "run/scout"))
+        return systemctl(*words)
+
+    announced = []
+    monkeypatch.setattr(service, "_systemctl", record_job)
+    for folder in ("config/scout", "run/scout/control.sock"):
+        (served / folder).mkdir(parents=True)
+    for has_caller in (False, True):
+        with running(served, has_caller=has_caller):
+            run("service restart --now")
+    run("service uninstall")
+    assert announced == [True, False, False]
 
 
 def test_install_by_an_agent_keeps_the_services_variables(served):

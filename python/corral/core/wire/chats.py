@@ -32,6 +32,7 @@ class Chat:
     time_zone: str = ""  # an IANA name, for the date
     start_by_ms: int = 0  # set for an automatic continuation: the Unix time at which it expires
     conversations: tuple[str, ...] = ()  # those that a query is about, named as `lineage` is
+    mode_changed: bool = False  # somebody has chosen a mode since the request that this retries
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -46,7 +47,7 @@ def from_json(value: object) -> Chat:
     """Read a parsed object. Unknown keys and invalid values are ignored."""
     if not isinstance(value, dict):
         return Chat()
-    names = ("group", "admin", "unprompted", "retry", "one_off", "steer")
+    names = ("group", "admin", "unprompted", "retry", "one_off", "steer", "mode_changed")
     flags = {name: value.get(name) is True for name in names}
     return Chat(
         place=_read_id(value.get("place")),

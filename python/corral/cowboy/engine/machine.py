@@ -24,7 +24,9 @@ from corral.cowboy.domain import (
     COST_FIELD,
     EXPIRES_FIELD,
     HEARD_FIELD,
+    MADE_PROGRESS_FIELD,
     NOTHING_RAN_FIELD,
+    OUTAGE_FIELD,
     REPLY_OUTCOMES,
     RESET_FIELD,
     SAFE_STOP_FIELD,
@@ -319,8 +321,12 @@ class TurnMachine:
             fields[SAFE_STOP_FIELD] = b"%d" % result.safe_stop_ms
         if result.own_turns:
             fields[FACTS_FIELD] = StatusFacts(own_turns=result.own_turns).encode().encode()
-        if result.nothing_ran:
-            fields[NOTHING_RAN_FIELD] = b"1"
+        flags = {
+            NOTHING_RAN_FIELD: result.nothing_ran,
+            OUTAGE_FIELD: result.is_outage,
+            MADE_PROGRESS_FIELD: result.made_progress,
+        }
+        fields |= {name: b"1" for name, is_set in flags.items() if is_set}
         if result.transcription:
             is_ok = result.transcription == TRANSCRIPTION_OK
             fault = "" if is_ok else result.transcription[:DETAIL_MAX_CHARS]
@@ -382,7 +388,7 @@ class TurnMachine:
             self.turns.orders.prepare.append(turn)
         else:
             self.apply_interrupt_policy(turn, work, safe_stop_ms)
-            if work:  # the runner keeps its list of tool calls until `forget`
+            if work or safe_stop_ms:  # the runner keeps both until `forget`
                 self.turns.orders.forget.append((turn_id, attempt))
 
     def redispatch_unstarted(self, turn: Turn) -> None:
@@ -407,10 +413,10 @@ class TurnMachine:
         turn.transition(State.INTERRUPTED)
         # An answer is never repeated: its permission request died with the agent.
         notifies = self.config.on_interrupt is OnInterrupt.NOTIFY or turn.approval is not None
-        if work:
-            fields = {WORK_FIELD: work}
-            if safe_stop_ms and notifies:  # otherwise the policy itself decides what follows
-                fields[SAFE_STOP_FIELD] = b"%d" % safe_stop_ms
+        fields = {WORK_FIELD: work} if work else {}
+        if safe_stop_ms and notifies:  # otherwise the policy itself decides what follows
+            fields[SAFE_STOP_FIELD] = b"%d" % safe_stop_ms
+        if fields:
             self._add_reply_fields(turn, fields)
         self.batch.increment("interrupted")
         self.batch.points.add(crashpoints.INTERRUPTED)

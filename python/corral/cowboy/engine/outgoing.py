@@ -16,11 +16,13 @@ from corral.cowboy import attachments, late
 from corral.cowboy.domain import (
     COST_FIELD,
     HEARD_FIELD,
+    MADE_PROGRESS_FIELD,
     METADATA_FIELDS,
     NOT_RUN_OUTCOMES,
     NOT_TRANSCRIBED,
     NOTHING_RAN_FIELD,
     NOTICES,
+    OUTAGE_FIELD,
     RAN_EARLIER,
     RESET_FIELD,
     SAFE_STOP_FIELD,
@@ -161,6 +163,8 @@ def _describe_failure(turn: Turn) -> Failure:
         resets_at_ms=int(fields.get(RESET_FIELD, 0)) or find_reset_ms(turn.detail or ""),
         transcriber_failed=_has_transcriber_failed(turn),
         safe_stop_ms=int(fields.get(SAFE_STOP_FIELD, 0)),
+        is_outage=OUTAGE_FIELD in fields,
+        made_progress=MADE_PROGRESS_FIELD in fields,
     )
 
 

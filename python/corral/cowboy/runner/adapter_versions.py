@@ -1,4 +1,4 @@
-"""Warn of a preset's adapter, or its Node.js, that is too old. The adapter is never started."""
+"""Warn of what an adapter's version, or its Node.js, lacks. The adapter is never started."""
 
 import functools
 import os
@@ -16,6 +16,7 @@ from corral.core.errors import CorralError
 from corral.core.text import storable
 from corral.cowboy.adapters import Adapter, format_install_command, load_adapters
 from corral.cowboy.runner.sandbox.confinement import Sandbox
+from corral.cowboy.vendors.registry import find_command_vendor, find_vendor
 
 NODE_TIMEOUT_S: Final = 5
 _VERSION: Final = r"\d{1,9}\.\d{1,9}\.\d{1,9}"
@@ -47,6 +48,32 @@ def check_adapter(
             yield from _check_version(package, adapter)
             yield from _check_node(package, node, search_path, sandbox)
             return
+
+
+def check_retries(command: Sequence[str], search_path: str) -> Iterator[Finding]:
+    """Yield a warning that names the failures after which `auto_continue` cannot help."""
+    vendor = find_command_vendor(command)
+    name = vendor.program or "this agent"
+    for word in command:
+        package = _find_package(word, search_path)
+        if package and _find_adapter(package):
+            vendor = find_vendor(package.name, package.version)
+            name = f"{_drop_scope(package.name)} {package.version}"
+            break
+    failures = []
+    if not vendor.reports_resets:
+        failures.append("a usage limit")
+    if not vendor.reports_outages:
+        failures.append("an outage")
+    if not vendor.keeps_interrupted_calls:
+        failures.append("a kill or a restart")
+    if not failures:
+        return
+    text = f"auto_continue cannot retry a task of {name} after {', '.join(failures)}"
+    capable = "claude-agent-acp 0.117 or codex-acp 2.13, or newer"
+    if vendor.version is None and vendor.reports_resets:  # a wrapper may hide what it runs
+        text += f", unless it runs {capable}"
+    yield warning("auto_continue", "retry_unsupported", text, f"send !retry then, or use {capable}")
 
 
 def find_update(command: Sequence[str], search_path: str, version_min: str) -> str:

@@ -19,7 +19,7 @@ from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
 from corral.core.system import sockets
 from corral.core.text import storable
-from corral.cowboy.runner import protocol
+from corral.cowboy.runner import protocol, restart_lock
 from corral.cowboy.runner.acp.workspaces.rights import find_restrictions
 from corral.cowboy.runner.active_runs import RunTable
 from corral.cowboy.runner.environment import Inheritance
@@ -122,6 +122,8 @@ class _Runner:
         self._ping_watchdog(loop)
         await self._stop.wait()
         if not self._failed:
+            if restart_lock.is_restarting(options.socket.parent):
+                starter.expect_restart()
             await self._shut_down(runs, server)
             await starter.close()
         return EXIT_INTERNAL if self._failed else EXIT_OK

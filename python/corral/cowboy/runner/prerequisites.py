@@ -15,7 +15,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.rights import find_denial
-from corral.cowboy.runner.adapter_versions import check_adapter
+from corral.cowboy.runner.adapter_versions import check_adapter, check_retries
 from corral.cowboy.runner.environment import Inheritance
 from corral.cowboy.runner.plan import AcpPlan, ExecPlan, Plan, build_search_path
 
@@ -44,12 +44,14 @@ def find_missing(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findin
 
 
 def find_outdated(plans: Iterable[Plan], inheritance: Inheritance) -> list[Finding]:
-    """Return one warning for each adapter or Node.js that is too old."""
+    """Return one warning for each adapter or Node.js that is too old, or cannot be retried."""
     findings: list[Finding] = []
     for plan in plans:
         if isinstance(plan, AcpPlan):
             search_path = build_search_path(plan, plan.working_directory)
             findings += check_adapter(plan.command, search_path, inheritance.sandbox)
+            if plan.auto_continue:
+                findings += check_retries(plan.command, search_path)
     return list(dict.fromkeys(findings))
 
 

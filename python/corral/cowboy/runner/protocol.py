@@ -94,13 +94,15 @@ class RunResult:
     stdout_tail: bytes = field(default=b"", compare=False, repr=False)
     stderr_tail: bytes = field(default=b"", compare=False, repr=False)
     cost_micros: int = 0  # in millionths of the currency that the agent reports
-    heard: bytes = field(default=b"", repr=False)  # begins the reply or notice to audio
+    heard: bytes = field(default=b"", repr=False)  # the transcript of audio, and a notice's notes
     work: bytes = field(default=b"", repr=False)  # lists the tool calls of an unfinished prompt
     resets_at_ms: int = 0  # the end of the usage limit that it failed at
     nothing_ran: bool = False  # the agent has started, but is known to have failed before any work
     transcription: str = ""  # if a transcriber has run: `TRANSCRIPTION_OK`, or how it failed
     safe_stop_ms: int = 0  # see `core.wire.status_facts.Failure`
     own_turns: int = 0  # of late output; see `core.wire.status_facts.StatusFacts`
+    is_outage: bool = False  # see `core.wire.status_facts.Failure`
+    made_progress: bool = False  # likewise
 
     @property
     def blank(self) -> bool:
@@ -401,6 +403,8 @@ _OMITTED_IF_EMPTY = frozenset(
         "chat",
         "reads_settings",
         "safe_stop_ms",
+        "is_outage",
+        "made_progress",
     }
 )
 
@@ -506,6 +510,8 @@ def _decode_result(frame: Fields) -> RunResult:
         transcription=frame.text_or_empty("transcription"),
         safe_stop_ms=frame.number_or_zero("safe_stop_ms"),
         own_turns=frame.number_or_zero("own_turns"),
+        is_outage=frame.raw("is_outage") is True,
+        made_progress=frame.raw("made_progress") is True,
     )
 
 

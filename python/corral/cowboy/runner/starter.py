@@ -185,6 +185,10 @@ class Starter:
         pool = self._pools.get(source_of(turn))
         return pool.work.read_mark_ms(turn) if pool and pool.plan.auto_continue else 0
 
+    def expect_restart(self) -> None:
+        for pool in self._pools.values():
+            pool.is_restarting = True
+
     def forget_work(self, turn: str) -> None:
         if pool := self._pools.get(source_of(turn)):
             pool.forget_work(turn)

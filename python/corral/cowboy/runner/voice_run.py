@@ -152,7 +152,8 @@ class VoiceRun(BaseRun):
         if self._refusal is not None and self._cause is None:
             result = self._refusal
         elif result is not None and not self._is_quiet(result):
-            result = replace(result, heard=self._heard)
+            heard = b"\n\n".join(filter(None, [self._heard, result.heard]))
+            result = replace(result, heard=heard)
         if result is not None:
             stderr = result.stderr_tail or self._fault_stderr
             result = replace(result, transcription=self._transcription, stderr_tail=stderr)

@@ -16,7 +16,8 @@ SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('stderr', 'stdou
 
 -- `transcriber` says how the turn's transcriber failed, and is empty if it has worked.
 -- name: drop_content
-DELETE FROM turn_extras WHERE turn = ? AND name NOT IN ('stderr', 'stdout', 'transcriber');
+DELETE FROM turn_extras
+WHERE turn = ? AND name NOT IN ('stderr', 'stdout', 'transcriber', 'corral_safe_stop_ms');
 
 -- A held turn keeps the tombstones after it, but must not keep their output.
 -- name: purge_output

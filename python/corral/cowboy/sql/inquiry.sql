@@ -39,10 +39,12 @@ GROUP BY s.id HAVING max(t.id) > coalesce(
 );
 
 -- name: latest_runs
--- A source's newest turns that have one of the given outcomes, a JSON array.
+-- A source's newest turns that have one of the given outcomes, a JSON array. A failure that the bridge
+-- may retry is left out: the bridge reports it if it gives up.
 SELECT turn_id, outcome, detail FROM turns
 WHERE source_id = (SELECT id FROM sources WHERE name = ?) AND incarnation > 0
   AND outcome IN (SELECT value FROM json_each(?))
+  AND NOT EXISTS (SELECT 1 FROM turn_extras WHERE turn = turns.id AND name = 'corral_safe_stop_ms')
 ORDER BY incarnation DESC, entry DESC LIMIT ?;
 
 -- name: latest_transcription

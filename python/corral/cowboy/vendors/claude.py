@@ -33,6 +33,19 @@ _FALLBACK_NOTICE: Final = (
     "using Accept edits instead.\n\n"
 )
 _OWN_TEXTS: Final = ("<command-", "<local-command-", "<bash-", "<task-", "[Request interrupted")
+# The adapter reports each argument once it is written. No tool can run with only these.
+_INSUFFICIENT_ARGUMENTS: Final = {
+    "Agent": ("description", "subagent_type"),
+    "Bash": ("description", "timeout", "run_in_background"),
+    "Edit": ("file_path", "old_string", "replace_all"),
+    "Glob": (),
+    "Grep": (),
+    "NotebookEdit": ("notebook_path", "cell_id", "cell_type"),
+    "Read": (),
+    "WebFetch": (),
+    "WebSearch": (),
+    "Write": ("file_path",),
+}
 _FAILURES: Final = {
     "authentication_failed": Failure.LOGIN,
     "billing_error": Failure.CREDIT,
@@ -80,6 +93,7 @@ class Claude(Vendor):
         ".claude/skills",
         ".agents/skills",
     )
+    spend_meters = ("monthly_cap",)
     project_files = (".mcp.json", "CLAUDE.local.md")
     mode_freedom: ClassVar = {
         "plan": Freedom.READS,
@@ -110,6 +124,15 @@ class Claude(Vendor):
 
     def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
         return self.name == NAME  # the request may come from background work
+
+    def lacks_input(self, update: Mapping[str, Any]) -> bool:
+        if update.get("status", "pending") != "pending" or update.get("content"):
+            return False
+        match update:
+            case {"_meta": {"claudeCode": {"toolName": str(tool)}}, "rawInput": dict(written)}:
+                insufficient = _INSUFFICIENT_ARGUMENTS.get(tool)
+                return insufficient is not None and set(written).issubset(insufficient)
+        return False
 
     def describe_session(self, *, has_timers: bool) -> dict[str, object]:
         if self.name != NAME:

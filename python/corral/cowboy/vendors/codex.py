@@ -119,6 +119,7 @@ class Codex(Vendor):
         "No, and tell Codex what to do differently",
         "No, provide feedback",
     )
+    spend_meters = ("spend_cap",)
     launchers = (_LAUNCHER_NAME,)
     key_methods: ClassVar = {
         "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),

@@ -94,6 +94,8 @@ class Vendor:
     plan_exits: ClassVar[Mapping[str, str]] = {}  # the mode after a plan, by the approving option
     mode_freedom: ClassVar[Mapping[str, Freedom]] = {}
     shared_commands: tuple[SharedCommand, ...] = ()
+    reports_resets = True  # its error at a usage limit can say when that ends
+    reports_outages = True  # as an error
 
     def __init__(self, name: str = "", version: str = "") -> None:
         self.name = name
@@ -112,6 +114,10 @@ class Vendor:
     def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
         """Return a `session/update` in ACP's terms."""
         return update
+
+    def lacks_input(self, update: Mapping[str, Any]) -> bool:
+        """Whether an update proves that its call cannot run yet, as the model still writes it."""
+        return False
 
     def complete_tool_call(self, tool_call: dict[str, Any]) -> dict[str, Any]:
         """Add what the person who approves a call must see."""
@@ -230,6 +236,7 @@ class Vendor:
     instructions: tuple[str, ...] = ()  # and skills, below HOME; never settings or history
     project_files: tuple[str, ...] = ()  # its settings in a repository
     plain_options: tuple[str, ...] = ()  # long names of options that only mean yes or no
+    spend_meters: tuple[str, ...] = ()  # the ids of its quota meters that count money
     launchers: tuple[str, ...] = ()  # the files that `prepare_launch` may write
     key_methods: ClassVar[Mapping[str, tuple[str, ...]]] = {}  # each login method's variables
 

@@ -23,6 +23,7 @@ class Gemini(Vendor):
     program = "gemini"
     login_step = "set GEMINI_API_KEY, or run `gemini` once as the agent's user and log in"
     omits_command_input = True
+    reports_resets = False
     shared_commands = (SharedCommand("[/$]extensions", reads="|(list|explore|restart)( .*)?"),)
     login_files = (HomePath(*_HOME, ".gemini/oauth_creds.json"),)
     notes = (HomePath(*_HOME, ".gemini/*.md"), HomePath(*_HOME, ".gemini/tmp/*/memory"))

@@ -13,6 +13,7 @@ class Opencode(Vendor):
     login_arguments = ("auth", "login")
     login_step = "set the provider's key, or run `opencode auth login` as the agent's user"
     omits_command_input = True
+    reports_resets = False
     shared_commands = ()  # over ACP, its commands are prompt templates and `/compact`
     login_files = (HomePath("XDG_DATA_HOME", ".local/share", "opencode/auth.json"),)
     notes = (HomePath("XDG_CONFIG_HOME", ".config", "opencode/AGENTS.md"),)
@@ -23,6 +24,7 @@ class Opencode(Vendor):
     def __init__(self, name: str = "", version: str = "") -> None:
         super().__init__(name, version)
         self.writes_after_response = self.version is not None and self.version < (1, 19)
+        self.reports_outages = self.version is None or self.version >= (1, 19)
 
     def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
         is_bash = tool_call.get("kind") == "execute"  # an MCP tool's kind is `other`

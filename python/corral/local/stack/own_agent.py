@@ -16,7 +16,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
 from corral.cowboy.runner.acp.tools import mcp
-from corral.cowboy.runner.adapter_versions import check_adapter
+from corral.cowboy.runner.adapter_versions import check_adapter, check_retries
 from corral.cowboy.runner.environment import for_runs, read_variables
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.local.servers.redis import write_private
@@ -145,7 +145,10 @@ class OwnAgent:
             print(f"up: warning: {text} ({hint})", file=sys.stderr)
         search_path = variables.get("PATH", os.defpath)
         sandbox = Sandbox(self.sandbox_plan) if self.sandbox_plan else None
-        for finding in check_adapter(self.runner["command"], search_path, sandbox):
+        findings = list(check_adapter(self.runner["command"], search_path, sandbox))
+        if self.runner.get("auto_continue"):
+            findings += check_retries(self.runner["command"], search_path)
+        for finding in findings:
             print(f"up: warning: {finding.text}\n  {finding.hint}", file=sys.stderr)
         if sandbox:
             sandbox.probe([os.path.abspath(path)], search_path)  # noqa: PTH100

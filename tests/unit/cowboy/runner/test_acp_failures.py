@@ -1,12 +1,13 @@
 """Usage limits, error codes, and sentences that start like a command."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from corral.cowboy.runner.acp.errors import ErrorSigns
 from corral.cowboy.runner.acp.reset_times import read_reset
 from corral.cowboy.runner.acp.session.slash_commands import SlashCommands
+from corral.cowboy.runner.outcome import notice
 
 NOW = datetime(2026, 12, 28, 12, 0, 30, tzinfo=UTC)
 
@@ -30,6 +31,74 @@ NOW = datetime(2026, 12, 28, 12, 0, 30, tzinfo=UTC)
 def test_the_reset_time_is_read_in_the_agents_zone(epoch_s, words, expected):
     reset = read_reset(epoch_s, words, "Asia/Tokyo", NOW)
     assert (reset and f"{reset:%F %R}") == expected
+
+
+@pytest.mark.parametrize(
+    ("zone", "expected"),
+    [
+        (":Asia/Tokyo", "13:17"),
+        (":/usr/share/zoneinfo/Asia/Tokyo", "13:17"),
+        ("JST-9", "13:17"),
+        ("AEST-10AEDT,M10.1.0,M4.1.0/3", "11:17"),
+        ("/missing/localtime", "22:17"),
+        (__file__, None),
+        ("Mars/Olympus", None),
+    ],
+)
+def test_tz_may_be_a_name_a_file_or_a_rule(zone, expected):
+    reset = read_reset(None, "try again at 10:16 PM", zone, NOW)
+    assert (reset and f"{reset:%R}") == expected
+
+
+def judge_error(words, data=None, quota=None):
+    signs = ErrorSigns()
+    signs.quota = quota
+    failure = notice("agent_error", signs.describe(words, data, "") or "")
+    return signs.complete_failure(failure, may_retry=True)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_outage"),
+    [
+        ("API Error: 529 Overloaded", True),
+        ("unexpected status 522 <unknown status code>", True),
+        ("API Error: Connection dropped (ECONNRESET)", True),
+        ("stream disconnected before completion: error sending request", True),
+        ("stream disconnected before completion: reason: content_filter", False),
+        ("unexpected status 403 Forbidden: unavailable in your region", False),
+        ("API Error: 400 max_tokens must exceed 500", False),
+        ("API Error: 500 the request exceeds the context size", False),
+        ("Unable to connect to API: Self-signed certificate detected", False),
+    ],
+)
+def test_an_outage_is_only_what_waiting_can_cure(words, is_outage):
+    for data in (None, {"errorKind": "server_error"}):
+        failure = judge_error(words, data)
+        assert failure.is_outage == bool(failure.safe_stop_ms) == is_outage
+
+
+def test_a_reset_in_data_counts_before_words_but_not_for_money():
+    now = datetime.now(UTC).replace(second=0, microsecond=0)
+
+    def meter(hours, **fields):
+        return {"status": "exceeded", "resetsAt": f"{now + timedelta(hours=hours):%FT%TZ}"} | fields
+
+    def count_hours(words, data=None):
+        reset_ms = judge_error(words, data, {"pools": pools}).resets_at_ms
+        return reset_ms and (reset_ms / 1000 - now.timestamp()) / 3600
+
+    pools = [
+        {"poolId": "plan", "meters": [meter(2), meter(3), meter(90, status="ok"), None]},
+        {"poolId": "large", "meters": [meter(50)]},
+        {"poolId": "over", "meters": [meter(-1), meter(1, resetsAt=7)]},
+        {"poolId": "credits", "meters": [meter(1, meterId="spend_cap")]},
+    ]
+    assert count_hours("You've hit your limit, resets 8am (UTC)") == 3
+    assert count_hours("-32003 Quota exceeded", meter(4)) == 4
+    assert count_hours("-32003 Used up", {"poolId": "large"}) == 50
+    assert count_hours("Your workspace is out of credits.") == 3
+    assert not count_hours("-32003 You hit your spend cap", meter(4))
+    assert not count_hours("Your credit balance is too low")
 
 
 @pytest.mark.parametrize(

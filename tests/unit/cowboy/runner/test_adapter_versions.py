@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy import presets
-from corral.cowboy.runner.adapter_versions import check_adapter
+from corral.cowboy.runner.adapter_versions import check_adapter, check_retries
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write, write_script
 
@@ -33,6 +33,18 @@ def test_a_current_installation_has_no_warning_and_node_runs_once(tmp_path, vers
     install(tmp_path, version)
     assert check(tmp_path) == check(tmp_path) == []
     assert (tmp_path / "node-runs").read_text() == "\n"
+
+
+def test_the_failures_that_an_agent_does_not_survive_are_named(tmp_path):
+    def warn(*command):
+        return "".join(found.text for found in check_retries(command, str(tmp_path / "bin")))
+
+    install(tmp_path)
+    assert not warn(PROGRAM)
+    assert warn("npx", f"{CLAUDE.npm}@0.52.0").endswith("0.52.0 after a kill or a restart")
+    assert warn("gemini", "--acp").endswith("after a usage limit, a kill or a restart")
+    assert "a usage limit, an outage, a kill" in warn("npx", "opencode-ai@1.17.9")
+    assert "unless it runs" in warn("wrapper")
 
 
 def test_an_old_or_missing_node_is_named(tmp_path):

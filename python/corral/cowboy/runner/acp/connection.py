@@ -8,9 +8,10 @@ from dataclasses import replace
 from typing import Any
 
 from corral.core.system.mounts import is_usable_folder
-from corral.cowboy.runner.acp import errors
+from corral.cowboy.runner.acp import errors, quotas
 from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
 from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.acp.reset_times import LOCAL_ZONE
 from corral.cowboy.runner.acp.rpc import RequestError, RequestHandler, RpcPeer
 from corral.cowboy.runner.acp.work.program import Program
 from corral.cowboy.runner.acp.workplace import Workplace
@@ -43,7 +44,7 @@ class Connection:
         self.exit = End()
         self.hello: dict[str, Any] = {}  # the response to `initialize`
         self.vendor = Vendor()
-        self.signs = errors.ErrorSigns()
+        self.signs = errors.ErrorSigns(plan.environment.get("TZ", LOCAL_ZONE) or "UTC")
         self.is_closing = False
         self.is_sandboxed = launcher.sandbox is not None
         # The variables whose secrets the conversation knows, even if a file changes later.
@@ -97,6 +98,8 @@ class Connection:
             match method, params:
                 case "session/update", {"sessionId": session_id, "update": dict(update)}:
                     on_update(session_id, update)
+                case quotas.STATUS_UPDATE, _:
+                    self.signs.quota = params
                 case _, {"sessionId": session_id}:
                     signs = self.vendor.translate_notification(method, as_object(params))
                     on_signs(session_id, signs)

@@ -1,13 +1,16 @@
 """Describe an agent's error to the sender in fixed words. Its own text may contain secrets."""
 
 import re
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
+from corral.core.clock import wall_ms
 from corral.core.wire import account_limits
 from corral.core.wire.usage_limits import describe_limit, find_reset
+from corral.cowboy.runner.acp import quotas
 from corral.cowboy.runner.acp.reset_times import read_reset
-from corral.cowboy.runner.protocol import RunOutcome
+from corral.cowboy.runner.protocol import RunOutcome, RunResult
 from corral.cowboy.shapes import as_object
 from corral.cowboy.vendors.default import Failure
 from corral.cowboy.vendors.registry import VENDORS, find_vendor
@@ -53,6 +56,17 @@ _OTHER_ACCOUNT = (
 )
 UNKNOWN_CAUSE = "the operator can see the cause"
 _SERVER = "the model's server is overloaded or failing; send this again later"
+_UNREACHABLE = "it cannot reach the model's server; send this again later, or ask the operator"
+_OUTAGES = (_SERVER, _UNREACHABLE)
+_STATUS = r"(?:^|\b(?:status|error|http|code)\W{1,4})"  # what precedes an HTTP status
+_FIRST_STATUS = re.compile(rf"{_STATUS}([45]\d\d)\b", re.IGNORECASE)
+_PASSING_STATUSES = frozenset({408, *range(500, 600)}) - {501, 505, 511}
+# Without a status, these words mark an error that only sounds like an outage.
+_LASTING = re.compile(
+    r"certificate|content.(filter|policy)|invalid.(request|prompt|url)|permission.(denied|error)",
+    re.IGNORECASE,
+)
+_UNPAID = re.compile(r"billing|credit balance|insufficient|payment", re.IGNORECASE)
 _CAUSE_OF_FAILURE = {
     Failure.LOGIN: LOGIN,
     Failure.CREDIT: _CREDIT,
@@ -88,11 +102,10 @@ _CAUSES = {
     r"api.?key|authenticat|unauthori[sz]ed|token.{0,12}(expired|revoked)|/login|\b401\b": LOGIN,
     r"model.{0,60}(not.found|not.exist|not.supported)|(unknown|invalid|unsupported).model": _MODEL,
     r"overloaded|unavailable|server.error|bad.gateway|high.demand|at.capacity"
-    r"|\b(50[0234]|529)\b": _SERVER,
+    rf"|\b(50[0234]|529)\b|{_STATUS}5\d\d\b": _SERVER,
     # A "disposed" connection is an adapter's pipe to its own program.
-    r"econn|enotfound|fetch.failed|connect(?!ion (is|got) disposed)|timed.out": (
-        "it cannot reach the model's server; send this again later, or ask the operator"
-    ),
+    r"econn|enotfound|fetch.failed|connect(?!ion (is|got) disposed)|timed.?out|eai_again"
+    r"|socket.(hang|closed)|other side closed|network.error|error sending request": _UNREACHABLE,
 }
 
 
@@ -147,12 +160,17 @@ def describe_failure(method: str) -> str:
 
 
 class ErrorSigns:
-    """What an agent's updates say about the failure of one prompt. `time_zone` is its `TZ`."""
+    """What an agent's updates say about its latest error. `time_zone` is its `TZ`."""
 
     def __init__(self, time_zone: str = "") -> None:
         self.resets_at_ms = 0  # of the usage limit that it has described
+        self.quota: object = None  # sent only when it changes, so it outlasts a prompt
+        self._may_pass = False
         self._time_zone = time_zone
         self._limit: tuple[str, object] = ("", None)
+
+    def begin_prompt(self) -> None:
+        self._limit = ("", None)
 
     def update(self, update: dict[str, Any]) -> None:
         for vendor in VENDORS:
@@ -160,18 +178,40 @@ class ErrorSigns:
 
     def describe(self, error: str, data: object, agent_name: str) -> str | None:
         """Like `describe_cause`, but a code in the error's `data` counts before its words."""
+        self.resets_at_ms = 0
         if missing := explain_missing_program(error):
             return missing
         failure = classify_error(error, data)
         cause = describe_cause(error, agent_name)
+        error = error[:_SEARCHED_MAX_CHARS]
+        self._may_pass = cause not in (_TOO_LONG, _CREDIT, _MODEL) and _may_pass(error)
         if failure and cause not in _WITHOUT_CODE:
             cause = _CAUSE_OF_FAILURE[failure]
-        if cause == _LIMIT:
-            return self._describe_limit(error[:_SEARCHED_MAX_CHARS])
+        window = self._find_window(data)
+        # Credits would only have bridged the time until the used-up window ends.
+        lacks_extra_usage = cause == _CREDIT and window and not _UNPAID.search(error)
+        if cause == _LIMIT or lacks_extra_usage:
+            return self._describe_limit(error, window)
         return describe_login(agent_name) if cause == LOGIN else cause
 
-    def _describe_limit(self, error: str) -> str:
+    def complete_failure(self, failure: RunResult, *, may_retry: bool) -> RunResult:
+        """Add to the notice of the described error whether waiting can cure it."""
+        is_outage = failure.detail in _OUTAGES and self._may_pass
+        resets_at_ms = self.resets_at_ms if find_reset(failure.detail) else 0
+        failure = replace(failure, is_outage=is_outage, resets_at_ms=resets_at_ms)
+        if may_retry and (is_outage or resets_at_ms or failure.detail == _LIMIT):
+            return replace(failure, safe_stop_ms=wall_ms())
+        return failure
+
+    def _find_window(self, data: object) -> quotas.Window | None:
+        if window := quotas.read_window(data):
+            return window
+        return quotas.find_used_window(self.quota, as_object(data).get("poolId"), datetime.now(UTC))
+
+    def _describe_limit(self, error: str, window: quotas.Window | None) -> str:
         kind, epoch_s = self._limit
+        if window:
+            epoch_s, kind = window
         reset = read_reset(epoch_s, error, self._time_zone, datetime.now(UTC))
         if reset is None:
             return _CREDIT if _OUT_OF_CREDIT.search(error) else _LIMIT
@@ -180,6 +220,12 @@ class ErrorSigns:
             if re.search(pattern, kind or error):
                 return describe_limit(name, reset)
         return describe_limit("usage", reset)
+
+
+def _may_pass(error: str) -> bool:
+    if status := _FIRST_STATUS.search(error):
+        return int(status[1]) in _PASSING_STATUSES
+    return not _LASTING.search(error)
 
 
 def explain_missing_program(error: str) -> str:

@@ -66,6 +66,7 @@ class Pool:
         activity: Activity | None = None,
     ) -> None:
         self.plan = plan
+        self.is_restarting = False  # so the runner's shutdown counts as a kill
         self.limits = launcher.limits
         self.spool = Spool(agent, source, channels)
         self.unanswered = Unanswered(channels, channels / f"questions-{agent}" / source, self.spool)

@@ -151,8 +151,12 @@ class AcpRun(BaseRun):
         if result is None:
             result = await self._follow(conversation)
 
+        was_settled = conversation.work.is_settled
         conversation.work.drop_mark()
         warning = await self._settle_processes(conversation, result)
+        is_shut_down = self._cause is Cause.STOP and result.outcome == RunOutcome.KILLED
+        if is_shut_down and self._pool.is_restarting and was_settled:
+            conversation.work.leave_mark()
         if missing := _find_missing_program(conversation.connection, result):
             result = notice(RunOutcome.START_FAILED, missing)
         elif result.outcome == RunOutcome.EXIT_NONZERO:
@@ -178,14 +182,11 @@ class AcpRun(BaseRun):
         """Add the cost, and what a failed turn has written and done."""
         prompt = conversation.current
         if result.outcome in _KEEP_TEXT and prompt.transcript.has_answer:
-            text = prompt.transcript.read_end(self._plan.output.reply_max_bytes)
-            result = replace(result, reply=text.encode())
-        if isinstance(prompt.result, AgentError):
-            result = replace(result, resets_at_ms=conversation.connection.signs.resets_at_ms)
+            notes, text = prompt.transcript.split_notes()
+            result = replace(result, heard=notes, reply=text)
         if conversation.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
-        if self._is_safe_stop(conversation, result):
-            result = replace(result, safe_stop_ms=wall_ms())
+        result = self._add_retry_facts(conversation, result)
         result = replace(result, work=self._settle_work(conversation, result))
         is_early = prompt.has_failed_before_work and not (self._is_answer or result.work)
         if result.outcome == RunOutcome.AGENT_ERROR and is_early:
@@ -206,13 +207,17 @@ class AcpRun(BaseRun):
         await self._pool.stop(conversation)
         return ""
 
-    def _is_safe_stop(self, conversation: Conversation, result: RunResult) -> bool:
-        """Whether the request may continue by itself. Of errors, the bridge takes only limits."""
-        if not self._plan.auto_continue or self.ending:
-            return False
-        if result.outcome == RunOutcome.EXIT_NONZERO:
-            return conversation.work.is_settled
-        return result.outcome == RunOutcome.AGENT_ERROR
+    def _add_retry_facts(self, conversation: Conversation, result: RunResult) -> RunResult:
+        """Only a kill needs proof. After an error, the agent is alive and knows what still runs."""
+        if result.outcome not in (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO):
+            return result
+        may_retry = self._plan.auto_continue and not self.ending
+        result = replace(result, made_progress=conversation.work.has_progress)
+        if result.outcome == RunOutcome.AGENT_ERROR:
+            return conversation.connection.signs.complete_failure(result, may_retry=may_retry)
+        if may_retry and conversation.work.is_settled:
+            return replace(result, safe_stop_ms=wall_ms())
+        return result
 
     def _settle_work(self, conversation: Conversation, result: RunResult) -> bytes:
         """Return the list of tool calls for a notice. After a question, the list goes on."""
@@ -402,9 +407,9 @@ class AcpRun(BaseRun):
             transcript.add_paragraph(COMPACTED)
         conversation.attach_schedule_requests()
         if self._has_returned_nothing(conversation):
-            notes, _ = transcript.build_reply()
+            notes, _ = transcript.split_notes()
             failure = notice(RunOutcome.AGENT_ERROR, EMPTY_RESPONSE)
-            return replace(failure, reply=notes, nothing_ran=True)
+            return replace(failure, heard=notes, nothing_ran=True)
         text, files = transcript.build_reply()
         if not (text.strip() or files):  # a clean stop does not show that anything was done
             text = NO_REPLY.encode()[: rules.reply_max_bytes]

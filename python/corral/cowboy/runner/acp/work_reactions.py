@@ -64,12 +64,11 @@ class Reactions:
         return limit_s if prompt.is_running else limit_s - self.late.idle_s
 
     def _build_failure(self, error: str) -> RunResult:
-        signs = self.connection.signs
-        signs.resets_at_ms = 0
         cause = self.connection.describe_error("session/prompt", error)
-        return replace(
+        failure = replace(
             notice(RunOutcome.AGENT_ERROR, cause),
             stderr_tail=error.encode(errors="replace"),
-            resets_at_ms=signs.resets_at_ms,
-            safe_stop_ms=wall_ms() if self.connection.plan.auto_continue else 0,
+            made_progress=self.account.log.has_progress,
         )
+        may_retry = self.connection.plan.auto_continue
+        return self.connection.signs.complete_failure(failure, may_retry=may_retry)

@@ -16,6 +16,7 @@ Each line of a prompt is one step:
     update JSON      send this update
     notify NAME JSON send this notification
     sync             wait until the client has read everything so far
+    await-cancel     wait until the client cancels the prompt
     sh COMMAND       reply with the command's output
     at-exit COMMAND  run the command when the agent stops
     enter MODE       change the mode unasked
@@ -167,6 +168,8 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
             notify(*rest.split(" ", 1))
         case "sync":
             sync()
+        case "await-cancel":
+            receive("method", "session/cancel")
         case "sh":
             with os.popen(rest) as output:  # noqa: S605
                 say(output.read().strip())

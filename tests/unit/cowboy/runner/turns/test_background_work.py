@@ -171,7 +171,8 @@ async def test_such_an_error_during_a_prompt_follows_the_reply(runner):
     origin = {"kind": "task-notification"}
     failure = sdk_message(type="result", is_error=True, result="overloaded", origin=origin)
     assert await say(runner, f"I will push.\noverloaded\n{failure}") == "I will push."
-    assert (await runner.wait_for(Late)).result.outcome == "agent_error"
+    failure = (await runner.wait_for(Late)).result
+    assert (failure.outcome, failure.is_outage, failure.safe_stop_ms) == ("agent_error", True, 0)
 
 
 async def test_turns_that_post_nothing_still_reach_the_producer(runner, monkeypatch):

@@ -86,6 +86,7 @@ class Transcript:
         self._paragraph_start = 0  # no code block is open here
         self._conclusion_start = 0  # of the text after the last tool call
         self._has_notes = False
+        self._added: list[str] = []  # the runner's own paragraphs
         self._rules = rules
         self._secrets = secrets or Secrets({})
         self._workspace = workspace
@@ -156,6 +157,21 @@ class Transcript:
         """Return the end of unfinished text. A code block that is cut is opened again."""
         text = self._make_readable(self._read_written(max_bytes, start))
         return text[-max_bytes:].decode(errors="ignore")
+
+    def split_notes(self) -> tuple[bytes, bytes]:
+        """Take out the runner's paragraphs. Return them, and the end of the agent's own text."""
+        notes = []
+        for added in self._added:
+            paragraph = self._secrets.redact(added.encode(errors="replace")).decode()
+            size = len(self.text)
+            self.remove_paragraph(paragraph)
+            if len(self.text) < size and added != CUT_OFF:  # that one is about its place
+                notes.append(paragraph)
+        self._added.clear()
+        limit = self._rules.reply_max_bytes
+        shown = self._make_readable("\n\n".join(notes))[: limit * 3 // 4]
+        text = self.read_end(limit - len(shown)) if self.text.strip() else ""
+        return shown.decode(errors="ignore").encode(), text.encode()
 
     def _make_readable(self, text: str) -> bytes:
         return self._secrets.redact(make_readable(text, self._roots).encode())
@@ -351,6 +367,7 @@ class Transcript:
     def add_paragraph(self, text: str) -> None:
         if text:
             self._has_notes = True
+            self._added.append(text.rstrip())
         self._new_paragraph = True
         self._add_text(text)
         self._new_paragraph = True

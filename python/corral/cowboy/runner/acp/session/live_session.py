@@ -150,7 +150,7 @@ class Session:
         connection = self._connection
         self._workplace.provenance.set_working(working=True)
         self.settings.start_spending(request)
-        connection.signs = errors.ErrorSigns(self._plan.environment.get("TZ", ""))
+        connection.signs.begin_prompt()
         connection.vendor.begin_prompt()
         blocks = self._build_blocks(request, text)
         prompt.mark_sent()

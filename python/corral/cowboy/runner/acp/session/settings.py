@@ -41,6 +41,7 @@ class SessionSettings:
         self._initial_mode = ""  # the base mode if the operator stops setting one
         self._choices: dict[str, Any] = {}  # the channel's `choices` record
         self._saved_usage: dict[str, Any] = {}
+        self._may_loosen_mode = True
         self.locks = ModeLocks(channel, self._is_as_strict)
 
     def set_sender(self, request: PrepareRequest) -> None:
@@ -48,6 +49,7 @@ class SessionSettings:
         place = self._channel.find_place(request.origin.place)
         sender = _name_sender(request)
         self.locks = ModeLocks(place, self._is_as_strict, sender, admin=request.origin.admin)
+        self._may_loosen_mode = not request.origin.mode_changed
 
     def start_spending(self, request: PrepareRequest) -> None:
         """Charge this request's sender for what the agent reports from now on."""
@@ -262,6 +264,9 @@ class SessionSettings:
         ]
         choice = find_choice(permitted, argument)
         if choice:
+            must_be_strict = category == MODE and not self._may_loosen_mode
+            if must_be_strict and not self._is_as_strict(choice.value, selector.current):
+                return True, f"The mode stays **{escape(selector.current_name)}**."
             objection = self.find_objection(choice.value) if category == MODE else ""
             if objection:
                 return False, objection

@@ -192,8 +192,11 @@ class WorkAccount:
     def update(self, update: Mapping[str, Any], *, is_logged: bool) -> list[Sign]:
         """Apply a `session/update`, and return its signs. `is_logged`: the prompt lists it."""
         signs = self.vendor.read_work(update)
+        lacks_input = self.vendor.lacks_input(update)
         if is_logged:
-            self.log.update(update)
+            self.log.update(update, lacks_input=lacks_input)
+        else:
+            self.log.observe(update, lacks_input=lacks_input)
         call_id = str(update.get("toolCallId"))
         call = self._track_call(call_id, update)
         self.apply(signs)
@@ -201,6 +204,8 @@ class WorkAccount:
             del self._open_calls[call_id]
             if call.runs_command:
                 self._find_survivors(call, self.log.find_call(call_id) if is_logged else None)
+            elif call.is_own:
+                self._publish()
         if is_logged:
             self.log.store()
         return signs
@@ -439,5 +444,5 @@ class WorkAccount:
         self._publish()
 
     def _publish(self) -> None:
-        self.log.set_other_work(has_any=bool(self.items))
+        self.log.set_other_work(has_any=bool(self.items) or self.has_own_calls)
         self._on_change()

@@ -4,7 +4,7 @@ The list is content. It is stored under the id of the running turn, or of the tu
 is open, until the daemon has committed the prompt's reply or notice. The model's version also has
 the calls that were never approved; `interruptions` stores it.
 
-With `auto_continue`, a mark beside the list says that every call has ended. It names the boot, so
+With `auto_continue`, a mark beside the list says that no call is running. It names the boot, so
 it needs no flush: after a power loss it does not count.
 """
 
@@ -66,7 +66,7 @@ class WorkStore:
         """Return since when every call of the turn has ended, or 0 if that is not known."""
         mark = self._locate_mark(turn)
         with contextlib.suppress(OSError):
-            if self.read(turn) and mark.read_bytes() == boot_id().encode():
+            if mark.read_bytes() == boot_id().encode():
                 return int(mark.stat().st_mtime * 1000)
         return 0
 
@@ -77,12 +77,15 @@ class WorkStore:
             else:
                 self._locate_mark(turn).unlink()
 
-    def write(self, turn: str, text: bytes) -> None:
+    def write(self, turn: str, text: bytes) -> bool:
+        """Return whether the list was stored."""
         self.purge()
         try:
             write_durably(self._locate(turn), text)
         except OSError as error:
             _log.warning("work_list_not_stored", turn_id=turn, error=error.strerror)
+            return False
+        return True
 
     def move(self, turn: str, next_turn: str) -> None:
         with contextlib.suppress(OSError):
@@ -115,17 +118,20 @@ class Call:
     blocked: bool = False  # its permission request is open, or was not approved
     id: str = ""
     is_outlived: bool = False  # by work that it has started, whose end has not been reported
+    is_draft: bool = False  # the model has not written the input that it needs to run
 
     @property
     def heading(self) -> str | None:
-        """Where the call is listed. None leaves out a read-only call that needed no approval."""
+        """Where the call is listed. None leaves out a draft, and a read without an approval."""
         if self.is_outlived:
             return STARTED
         if self.approved:
             return self.state
         if self.blocked:
             return UNAPPROVED
-        return None if self.facts.get("kind") in _READ_ONLY else self.state
+        if self.is_draft or self.facts.get("kind") in _READ_ONLY:
+            return None
+        return self.state
 
     def describe(self) -> str:
         kind = self.facts.get("kind", "")
@@ -143,6 +149,7 @@ class WorkLog:
 
     def __init__(self, secrets: Secrets, cwd: Path) -> None:
         self.latest = ""
+        self.has_progress = False  # a call has ended since the last prompt was sent
         self._secrets = secrets
         self._cwd = cwd
         self._calls: deque[Call] = deque(maxlen=CALLS_KEPT_MAX)
@@ -150,6 +157,7 @@ class WorkLog:
         self._store: WorkStore | None = None
         self._turn = ""
         self._stored = b""
+        self._is_list_lost = False
         self._timer: asyncio.TimerHandle | None = None
         self._interruptions: Interruptions | None = None  # while a prompt runs
         self._may_continue = False
@@ -166,24 +174,30 @@ class WorkLog:
         A kill can hit a command just before its agent, which then still reports it as failed. So a
         failed call counts as ended only once the model has gone on.
         """
-        if not self._may_continue or self._open or self._has_fresh_failure:
+        if not self._may_continue or self._has_fresh_failure or self._has_other_work:
             return False
-        if self._has_other_work:
+        if not all(call.is_draft for call in self._open.values()):
             return False
-        headings = {call.heading for call in self._calls}
-        has_ended_call = FINISHED in headings or FAILED in headings
-        return has_ended_call and STARTED not in headings
+        return all(call.heading != STARTED for call in self._calls)
 
     def drop_mark(self) -> None:
         """Call this when the turn begins to end. What a stop does to a call is no kill."""
         self._keeps_mark = False
         self._update_mark()
 
+    def leave_mark(self) -> None:
+        """Let the next runner take the agent's end for a kill, unless a call began meanwhile."""
+        self._keeps_mark = True
+        self.commit()
+
     def begin_prompt(self, interruptions: Interruptions, *, may_continue: bool = False) -> None:
         """Store the list for the model too, until `end_prompt`."""
         self._may_continue = may_continue
+        self.has_progress = False
         interruptions.load()
         self._interruptions = interruptions
+        if may_continue:
+            self._commit_soon()
 
     def end_prompt(self, *, finished: bool) -> None:
         """Leave the list for the next prompt, unless the agent has finished this one."""
@@ -209,15 +223,17 @@ class WorkLog:
             self._store.remove(self._turn)
         self._store = None
         self._stored = b""
+        self._is_list_lost = False
+        self._may_continue = False
         self.latest = ""
         self._calls.clear()
         self._open.clear()
         self._has_fresh_failure = False
 
-    def update(self, update: Mapping[str, Any]) -> None:
+    def update(self, update: Mapping[str, Any], *, lacks_input: bool = False) -> None:
         """Apply a `session/update`, and leave it to `store`.
 
-        A `pending` call counts as started: Claude says no more.
+        A `pending` call counts as started, unless it `lacks_input`: Claude says no more.
         """
         key = str(update.get("toolCallId"))
         kind = update.get("sessionUpdate")
@@ -225,20 +241,40 @@ class WorkLog:
             self._has_fresh_failure = False
             self._commit_soon()
         is_start = kind == "tool_call"
-        is_for_open_call = kind == "tool_call_update" and key in self._open
+        is_known = key in self._open
+        is_for_open_call = kind == "tool_call_update" and is_known
         if not (is_start or is_for_open_call):
             return
         call = self._merge(key, update, may_be_new=is_start and not self._is_blocked(key))
+        was_draft = call.is_draft
+        if is_start:
+            call.is_draft = lacks_input and self._may_continue and not is_known
+        elif _ends_draft(update, lacks_input=lacks_input):
+            call.is_draft = False
         if update.get("status") in ("completed", "failed"):
             del self._open[key]
-            if not call.blocked:
+            if not (call.blocked or call.is_draft):
                 call.state = _find_end_state(call, update)
                 self.latest = call.facts.get("title", "")
                 if call.state == FAILED:
                     self._has_fresh_failure = True
-        has_ended = key not in self._open
-        self._is_urgent = self._may_continue and (is_start or has_ended)  # it can change the mark
+                if call.state != FAILED or call.heading:  # an outage also fails a compaction
+                    self.has_progress = True
+        can_change_mark = is_start or was_draft or key not in self._open
+        self._is_urgent = self._may_continue and can_change_mark
         self._commit_soon()
+
+    def observe(self, update: Mapping[str, Any], *, lacks_input: bool) -> None:
+        """Take note of an update that is not listed, because its prompt is ending or over."""
+        if update.get("status") == "completed":
+            self.has_progress = True
+        call = self._open.get(str(update.get("toolCallId")))
+        if call is not None and _ends_draft(update, lacks_input=lacks_input):
+            call.is_draft = False
+        if update.get("sessionUpdate") == "tool_call":
+            self._may_continue = False
+        if self._is_marked:
+            self._update_mark()
 
     def store(self) -> None:
         """Commit the last update at once, if it matters to the mark."""
@@ -277,6 +313,7 @@ class WorkLog:
         has_asked = known is not None and (known.approved or known.blocked)
         call = self._merge(key, tool_call, may_be_new=has_asked)
         call.blocked = True
+        call.is_draft = False
         self._update_mark()
         self._commit_soon()
         return call
@@ -301,15 +338,15 @@ class WorkLog:
             self._interruptions.store(self._format((*headings, UNAPPROVED), CALLS_TOLD_MAX))
         text = self._format(headings, CALLS_SHOWN_MAX).encode()
         if self._store is not None and text != self._stored:
-            self._store.write(self._turn, text)
+            self._is_list_lost = not self._store.write(self._turn, text)
             self._stored = text
         self._update_mark()
         return text
 
     def _update_mark(self) -> None:
-        if self._store is None or not self._may_continue:
+        if self._store is None:
             return
-        is_settled = self._keeps_mark and self.is_settled
+        is_settled = self._keeps_mark and self.is_settled and not self._is_list_lost
         if is_settled != self._is_marked:
             self._store.set_mark(self._turn, is_settled=is_settled)
             self._is_marked = is_settled
@@ -348,6 +385,12 @@ class WorkLog:
             if shown:
                 sentences.append(f"{state}: {', '.join(shown)}.")
         return " ".join([*sentences, WORK_ENDING]) if sentences else ""
+
+
+def _ends_draft(update: Mapping[str, Any], *, lacks_input: bool) -> bool:
+    """Whether a draft may have run. One that the agent gives up fails without further input."""
+    is_abandoned = update.get("status") == "failed" and "rawInput" not in update
+    return not (lacks_input or is_abandoned)
 
 
 def _find_end_state(call: Call, update: Mapping[str, Any]) -> str:

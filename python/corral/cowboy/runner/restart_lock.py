@@ -1,0 +1,33 @@
+"""Tell a restart from a stop, which both reach a runner as SIGTERM.
+
+Whoever restarts it holds a lock beside its socket. The lock ends with its holder, so a restart that
+was abandoned cannot make a later stop look like one.
+"""
+
+import fcntl
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+FILE_NAME: Final = "restart.lock"
+
+
+@contextmanager
+def announce_restart(folders: Iterable[Path]) -> Iterator[None]:
+    """A runner whose lock cannot be taken sees an ordinary stop."""
+    with ExitStack() as locks:
+        for folder in folders:
+            with suppress(OSError):
+                lock = locks.enter_context((folder / FILE_NAME).open("a+b"))
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        yield
+
+
+def is_restarting(folder: Path) -> bool:
+    try:
+        with (folder / FILE_NAME).open("r+b") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
