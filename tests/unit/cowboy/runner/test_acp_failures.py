@@ -66,6 +66,8 @@ def judge_error(words, data=None, quota=None):
         ("stream disconnected before completion: error sending request", True),
         ("stream disconnected before completion: reason: content_filter", False),
         ("unexpected status 403 Forbidden: unavailable in your region", False),
+        ("500 exception TypeError: fetch failed sending request", True),
+        ("500 Cannot read properties of undefined", False),
         ("API Error: 400 max_tokens must exceed 500", False),
         ("API Error: 500 the request exceeds the context size", False),
         ("Unable to connect to API: Self-signed certificate detected", False),

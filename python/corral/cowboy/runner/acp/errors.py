@@ -223,9 +223,13 @@ class ErrorSigns:
 
 
 def _may_pass(error: str) -> bool:
-    if status := _FIRST_STATUS.search(error):
+    """The JSON-RPC code 500 proves nothing: Gemini CLI gives it to any error without a status."""
+    words = error.removeprefix("500 ")
+    if status := _FIRST_STATUS.search(words):
         return int(status[1]) in _PASSING_STATUSES
-    return not _LASTING.search(error)
+    if words != error and describe_cause(words, "") not in _OUTAGES:
+        return False
+    return not _LASTING.search(words)
 
 
 def explain_missing_program(error: str) -> str:

@@ -21,7 +21,9 @@ START = "update " + json.dumps({"sessionUpdate": "tool_call", "toolCallId": "ope
 
 def write_call(name="tool_call_update", **fields):
     meta = {"claudeCode": {"toolName": "Write"}}
-    return "update " + json.dumps({"sessionUpdate": name, "toolCallId": "w", "_meta": meta} | fields)
+    return "update " + json.dumps(
+        {"sessionUpdate": name, "toolCallId": "w", "_meta": meta} | fields
+    )
 
 
 DRAFT = "\n".join([write_call("tool_call", rawInput={}), write_call(rawInput={"file_path": "a"})])

@@ -73,6 +73,7 @@ class WorkStore:
     def set_mark(self, turn: str, *, is_settled: bool) -> None:
         with contextlib.suppress(OSError):
             if is_settled:
+                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
                 self._locate_mark(turn).write_text(boot_id())
             else:
                 self._locate_mark(turn).unlink()
