@@ -1,15 +1,18 @@
 """Background work is seen and stopped from a room, by the right people, whatever is killed."""
 
+import contextlib
 import time
 import uuid
 
 import pytest
 import pytest_asyncio
+from nio import EnableEncryptionBuilder
 
 from corral.bridge import crashpoints
 from corral.bridge.intake.background import texts
 from corral.bridge.intake.retries import GO_ON
 from corral.cowboy.runner.acp.work_run import STOPPED
+from corral.local.servers.redis import write_private
 from corral.local.servers.wait import until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER
@@ -147,6 +150,51 @@ async def test_a_stop_is_reported_once_after_a_kill_of_the_bridge(chain, chat):
     assert not is_alive(pid)
     await chain.start(BRIDGE)
     await chat.final("Ended: the command `serve`.")
+
+
+async def test_a_stop_at_a_background_question_denies_it_and_the_next_ends_the_work(chain, chat):
+    pid = await chat.serve("serve", "end", RUNNING, "run deploy", IDLE)
+    await chain.open_gate()
+    await chat.sees("deploy")
+    await chat.ask("!stop")
+    await chat.sees("A further `!stop` ends")
+    assert is_alive(pid)
+    assert not chain.count_inputs("allow_once")
+    assert await chat.command("!stop") == "Ended: the command `serve`."
+    assert not is_alive(pid)
+
+
+async def test_each_of_five_people_in_an_encrypted_room_stops_only_their_work(chain, tmp_path):
+    write_private(chain.bridge.key_file, uuid.uuid4().hex)
+    service = chain.supervisor(BRIDGE).services[BRIDGE]
+    service.environment = {**service.environment, **chain.bridge.environment()}
+    await chain.restart_bridge(encryption=True)
+    async with contextlib.AsyncExitStack() as stack:
+        people = [
+            await stack.enter_async_context(NioPerson(chain.person.url, "ann", tmp_path))
+            for _ in range(5)
+        ]
+        room_id = await people[0].room(GHOST, initial_state=[EnableEncryptionBuilder().as_dict()])
+        for person in people[1:]:
+            ok(await people[0].client.room_invite(room_id, person.user_id))
+            ok(await person.client.join(room_id))
+        running = {}
+        for person in people:
+            await person.membership(room_id, people[-1].user_id, "join")
+            running[person] = await Chat(person, room_id).serve(person.name)
+        for person in reversed(people):
+            stopped = await Chat(person, room_id).command("stop")
+            assert stopped == f"Ended: the command `{person.name}`."
+            assert not is_alive(running.pop(person))
+            assert all(map(is_alive, running.values()))
+
+
+async def test_the_operator_can_trace_the_request_that_started_stopped_work(chain, chat):
+    request = await chat.ask(f"serving\n{run_call('serve', SLEEP)}")
+    await chat.final("serving")
+    assert await chat.command("!stop") == "Ended: the command `serve`."
+    (job,) = await chain.jobs(request)
+    assert job["job_id"] in str(await chain.trace(request))
 
 
 async def test_a_stop_that_kills_the_runner_is_not_called_done(chain, chat):

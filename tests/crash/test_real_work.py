@@ -2,6 +2,8 @@
 
 import json
 import os
+import shlex
+import shutil
 import signal
 import time
 from pathlib import Path
@@ -12,13 +14,15 @@ import pytest_asyncio
 from corral.bridge.intake.retries import GO_ON
 from corral.bridge.worker.steps import SILENT
 from corral.cowboy.runner.acp.work.work_log import STARTED
+from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE
 from tests.crash.test_chain_acp import GHOST
 from tests.crash.test_chain_work import Chat
 from tests.crash.test_real_agents import PRESETS, share_channels
-from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command
+from tests.crash.test_real_sandbox import NOBODY
+from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, write_script
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
 
@@ -52,10 +56,10 @@ def in_subagent(agent, command):
 
 
 class WorkChain(ChainStack):
-    def __init__(self, lab, agent):
-        command = lab.command("env", *SUBSCRIPTION, "TZ=UTC", *find_acp_command(agent))
+    def __init__(self, lab, agent, *, sandbox=False):
+        command = ["env", *SUBSCRIPTION, "TZ=UTC", *find_acp_command(agent)]
         changes = {
-            "command": command,
+            "command": command if sandbox else lab.command(*command),
             "environment": {"TZ": "UTC"},
             "working_directory": str(lab.work),
             "permissions": "allow",
@@ -63,6 +67,8 @@ class WorkChain(ChainStack):
         }
         super().__init__(PRESETS[agent].runner.model_dump() | changes)
         share_channels(self.deployment, lab)
+        if sandbox:
+            self._confine_runner(lab)
         self.lab = lab
         self.agent = agent
         # `./job NAME` writes NAME.ticks until NAME.go exists, and then NAME.done.
@@ -71,6 +77,22 @@ class WorkChain(ChainStack):
             "#!/bin/sh\nuntil test -e $1.go; do echo >>$1.ticks; sleep 0.2; done; touch $1.done\n"
         )
         job.chmod(0o755)
+
+    def _confine_runner(self, lab):
+        """The runner's bubblewrap starts in the lab. Codex's own cannot nest in one as root."""
+        user = ["--uid", os.geteuid() or NOBODY]
+        bubblewrap = shlex.join(lab.command(shutil.which("bwrap"), *user))
+        write_script(lab.root / "outer/bwrap", f'exec {bubblewrap} --setenv TMPDIR /tmp "$@"')
+        plan = SandboxPlan(
+            home=lab.home,
+            user_home=lab.root / "model",
+            readable=(lab.root / "bin", lab.prefix, lab.node.parents[1]),
+            workplaces=(lab.work,),
+        )
+        service = self.supervisor(RUNNER).services[RUNNER]
+        service.environment["PATH"] = f"{lab.root / 'outer'}:{os.defpath}"
+        plain = service.command
+        service.command = lambda start: [*plain(start), f"--sandbox={plan.format_json()}"]
 
     def _edit(self, sources):
         super()._edit(sources)
@@ -93,7 +115,7 @@ class WorkChain(ChainStack):
         victims = []
         for pid in self.lab.processes():
             words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            if any(word.endswith(argument) for word in words):
+            if any(word.endswith(argument) for word in words) and b"--unshare-pid" not in words:
                 victims.append(pid)
         for pid in victims:
             os.kill(pid, signal.SIGKILL)
@@ -108,10 +130,15 @@ class WorkChain(ChainStack):
             assert self.kill_agents(PROGRAM_ARGUMENTS[self.agent] if is_program else b"-acp")
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=["claude", "codex"])
+@pytest_asyncio.fixture(
+    scope="module",
+    loop_scope="module",
+    params=["claude", "codex", "claude-sandbox", "codex-sandbox"],
+)
 async def chain(request):
+    agent, _, sandbox = request.param.partition("-")
     with AgentLab() as lab:
-        async with WorkChain(lab, request.param) as made:
+        async with WorkChain(lab, agent, sandbox=bool(sandbox)) as made:
             yield made
 
 

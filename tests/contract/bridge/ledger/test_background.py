@@ -8,7 +8,7 @@ from corral.bridge import ports
 from corral.bridge.intake.background import texts
 from corral.core.wire import work
 from corral.core.wire.work import Action, Entry, Fate, WorkKind
-from tests.contract.bridge.ledger.chat import DIRECT
+from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 
 pytestmark = pytest.mark.suite("quick")
@@ -28,7 +28,7 @@ def stops(chat, monkeypatch):
             return await send_message(submission)
         goal = Entry(0, WorkKind.GOAL, "pass", ALICE, 5)
         if query.action is not Action.LIST:
-            received.append(query)
+            received.append((submission.agent, query.action))
             goal = goal._replace(fate=Fate.ENDED)
         report = work.encode_report([goal])
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report))
@@ -64,4 +64,27 @@ async def test_a_turn_of_its_own_that_uses_up_a_budget_ends_the_work(chat, stops
     task = await chat.agent.send(ports.Submission("scout", "m", context, None, "task 0 x", ALICE))
     chat.agent.late.put_nowait(ports.LateTask(1, task.view.task_id, context, "", "", True, ALICE))
     await chat.wait_for_post("A daily budget is used up", DIRECT)
-    assert [query.action for query in stops] == [Action.STOP]
+    assert stops == [("scout", Action.STOP)]
+
+
+async def test_the_room_is_told_if_a_stop_that_nobody_awaits_fails(chat, stops, monkeypatch):
+    async def fail(_):
+        return ports.Task(ports.TaskView("query", "c", ports.TaskState.FAILED, ""))
+
+    await chat.start()
+    await chat.ask("reply x", room=DIRECT)
+    monkeypatch.setattr(chat.agent, "send", fail)
+    await chat.write("!new", room=DIRECT)
+    await chat.wait_for_post("background work may go on", DIRECT)
+
+
+async def test_a_stop_that_names_one_of_two_agents_spares_the_other(chat, stops):
+    other = "@pilot:example.org"
+    room = "!both:example.org"
+    chat.server.create_room(room, ALICE, BOB, SCOUT, other)
+    await chat.start(agents={name: {"url": chat.url} for name in ("scout", "pilot")})
+    for ghost in (SCOUT, other):
+        await chat.ask("reply x", room=room, **{"m.mentions": {"user_ids": [ghost]}})
+    await chat.write("!stop", room=room, **{"m.mentions": {"user_ids": [SCOUT]}})
+    await chat.wait_for_post("Ended: the goal", room)
+    assert stops == [("scout", Action.STOP)]

@@ -19,6 +19,7 @@ from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.ports import Problem, Unreachable
+from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.work import Action, Query
 
@@ -32,11 +33,13 @@ KINDS: Final = (
 REPLY_WAIT_S: Final = 5.0  # for the ledger to record a reply that may be in the room already
 REPLY_POLL_S: Final = 0.1
 _CAUSES: Final = {
-    NoticeKind.OVER_BUDGET: "A daily budget is used up, so I stopped the background work.",
-    NoticeKind.ACCESS_LOST: "I stopped the background work of someone who has lost access.",
+    NoticeKind.OVER_BUDGET: "A daily budget is used up, so the background work must stop.",
+    NoticeKind.ACCESS_LOST: "The background work of someone who has lost access must stop.",
 }
 
 Row = Mapping[str, Any]
+
+_log = logs.get(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,9 +76,15 @@ class WorkNotices:
         report = await self._send_stop(row, action, conversations, everyone=is_new)
         if report.is_pending:
             return Unreachable("agent_silent")  # nobody waits for this notice, so it is retried
-        if not report.work:
+        if report.silent:
+            _log.warning("background work not stopped", kind=row["kind"], room_id=row["room_id"])
+        elif not report.work:
             return None
-        return _join(_CAUSES.get(row["kind"]), self._format_fates(row, report.work))
+        return _join(
+            _CAUSES.get(row["kind"]),
+            self._format_fates(row, report.work),
+            texts.format_silence(report.silent, self.names),
+        )
 
     async def _list_work(
         self, row: Row, conversations: list[Conversation], requests: str | None
