@@ -12,7 +12,7 @@ from corral.local.servers.wait import until_async, until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY
-from tests.contract.bridge.ledger.test_timed_retries import ACTIVE, DUE
+from tests.contract.bridge.ledger.test_automatic_retries import DUE, WAITING
 from tests.crash.test_chain_acp import room
 from tests.crash.test_chain_steering import StubChain
 from tests.harness.bridge.homeserver import ready_to_start
@@ -23,7 +23,7 @@ __all__ = ["room"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 BEFORE_DUE = [crashpoints.RESULT, crashpoints.FINISHING, crashpoints.FINISHED]
-WHEN_DUE = [crashpoints.SCHEDULE_DUE, crashpoints.INTAKE, crashpoints.PREPARED]
+WHEN_DUE = [crashpoints.RETRY_DUE, crashpoints.RETRY_WRITTEN, crashpoints.RETRY_QUEUED]
 
 
 class ContinuingChain(StubChain):
@@ -44,7 +44,7 @@ async def query(chain, statement):
 
 
 async def make_due(chain):
-    await until_async(lambda: query(chain, ACTIVE), PATIENCE_S, "the timed retry")
+    await until_async(lambda: query(chain, WAITING), PATIENCE_S, "the waiting retry")
     await query(chain, DUE)
 
 
@@ -65,16 +65,15 @@ async def test_a_failure_has_one_continuation_whatever_is_killed(chain, room, se
     notice = await room.sees("I will continue")
     gate.touch()
 
-    await until_async(lambda: query(chain, ACTIVE), PATIENCE_S, "the timed retry")
-    point = rng.choice(WHEN_DUE[1:] if number else WHEN_DUE)  # a manual retry may come first
-    await chain.arm(BRIDGE, f"{point}:1")
+    await until_async(lambda: query(chain, WAITING), PATIENCE_S, "the waiting retry")
+    await chain.arm(BRIDGE, f"{WHEN_DUE[number]}:1")  # a kill while it waits, and one when due
     await query(chain, DUE)
-    if number:  # a manual retry races it
-        await room.ask("!retry", reply_to=notice["event_id"])
     await chain.killed(BRIDGE)
+    if rng.random() < 0.5:  # a manual retry races it
+        await room.ask("!retry", reply_to=notice["event_id"])
     await chain.start(BRIDGE)
     await room.final("all done")
-    idle = f"SELECT count(*) = count(terminal_at) AND ({ACTIVE}) = 0 FROM bridge_delegations"
+    idle = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
     await until_async(lambda: query(chain, idle), PATIENCE_S, "every job to end")
     assert chain.count_inputs(gate.name) == 2
     assert len(room.posts("I will continue")) == 1
@@ -87,4 +86,4 @@ async def test_an_agent_that_always_crashes_stops_after_two_continuations(chain,
         await make_due(chain)
     await room.final("!retry")
     assert chain.count_inputs("tool edit always") == 3
-    assert await query(chain, ACTIVE) == 0
+    assert await query(chain, WAITING) == 0

@@ -33,6 +33,11 @@ def job(event_id: str, ghost: str) -> str:
     return hex_id("corral.bridge.job/1", event_id, ghost)
 
 
+def automatic_retry(failed_id: str) -> str:
+    """The job that retries a failed one without its sender (32 hex digits)."""
+    return hex_id("corral.bridge.automatic-retry/1", failed_id)
+
+
 @functools.lru_cache(maxsize=1_024)  # a transaction needs each mention's key three times
 def mention_key(event_id: str, ghost: str) -> bytes:
     """The deduplication key of a mention, kept permanently (32 bytes)."""

@@ -93,7 +93,6 @@ class Mention:
     retry_events: tuple[str, ...] = ()  # the messages of all those jobs
     has_thread_gap: bool = False  # its thread has messages that the agent does not get
     steers: bool = False  # it is meant for its sender's running turn
-    start_by_ms: int | None = None  # set if it is an automatic continuation, which expires then
 
     @property
     def summary(self) -> Summary:

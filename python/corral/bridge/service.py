@@ -36,8 +36,8 @@ from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.intake.mentions import Ghosts
 from corral.bridge.intake.room_notices import RoomNotices
-from corral.bridge.intake.timed_retries import admit_retry
-from corral.bridge.ledger import conversations, declared, restores
+from corral.bridge.intake.timed_retries import admit_retry, read_request
+from corral.bridge.ledger import automatic_retries, conversations, declared, restores
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import (
     Ledger,
@@ -58,6 +58,7 @@ from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
+from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.left_chats import LeftChats
 from corral.bridge.scheduler.loop import Scheduler
@@ -357,6 +358,9 @@ class Bridge:
             self.metrics,
             noticed=notices.wake.set,
             admit_retry=retry,
+            automatic_retries=AutomaticRetries(
+                ledger, settings.limits, functools.partial(read_request, addressing)
+            ),
             order_per_conversation=settings.order == "conversation",
         )
         loops: list[Loop] = [
@@ -574,6 +578,8 @@ class Bridge:
                     await migrate(database)
                     with faults_named():
                         await database.execute(restores.SQL["detect"])
+                        async with database.transaction():  # before intake, which may stop them
+                            await automatic_retries.adopt_schedules(database)
                         self._open_by_default = await database.fetchval(
                             conversations.SQL["open_by_default"]
                         )

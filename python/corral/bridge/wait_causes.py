@@ -15,6 +15,7 @@ class Cause(StrEnum):
     OFFLINE = "offline"
     FULL = "full"  # the agent accepts no more tasks
     WORKERS = "workers"  # for a slot; stored only if the job was claimed without one
+    AUTOMATIC_RETRY = "automatic_retry"  # see sql/automatic_retries.sql
     ANSWER = "answer"
     CANCEL = "cancel"
     EARLIER = "earlier"
@@ -38,6 +39,7 @@ TEXTS: Final[Mapping[str, str]] = {
         "Waiting: the agent is offline, and has not confirmed the cancellation. "
         "The work may still run."
     ),
+    Cause.AUTOMATIC_RETRY: "An automatic retry is planned.",
     Cause.EARLIER: "Waiting for an earlier request in this room.",
     Cause.RETRY: "Not sent yet: the last attempt failed. I will try again.",
     Cause.RESPONSE: "Waiting for the agent's response.",

@@ -49,6 +49,7 @@ def job_policy(settings: BridgeSettings) -> Policy:
         key: AgentPolicy(
             task_timeout_s=agent.task_timeout_s or settings.task_timeout_s,
             reconcile=agent.reconcile,
+            automatic_retries=agent.automatic_retries,
             idempotent=agent.idempotent,
             input_wait_timeout_s=agent.input_wait_timeout_s,
             is_task_timeout_set="task_timeout_s" not in settings.list_unset_limits(key),

@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, Final
 
+from corral.bridge.ledger.explanations import describe_retry
 from corral.core.text import printable
+from corral.cowboy.explain.facts import CHECK_RETRY
 from corral.overview import gaps, hops
 from corral.overview.gaps import ENDED_TASKS, is_unpublished
 from corral.overview.hops import Hop
@@ -139,6 +141,10 @@ def describe_turn(records: Records, case: Data) -> Fact:
     is_posted = job.get("state") == "delivered" and job.get("reason") == "answered"
     if is_posted and case["verdict"] == "answered":
         return Fact(COWBOY, text)
+    if describe_retry(job):
+        return Fact(COWBOY, text)
+    if job:  # the bridge has said that it has no retry
+        todo = todo.removeprefix(CHECK_RETRY)
     if job or records.tasks:  # the reply to a resubmitted entry reaches no task, and so no room
         todo = RESUBMIT.sub("have the request sent again", todo)
     return Fact(COWBOY, text, case["uncertain"], todo)

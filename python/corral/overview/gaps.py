@@ -6,7 +6,7 @@ prepared call may have arrived, and an unrecorded reply may be in the room.
 
 from typing import Final
 
-from corral.bridge.ledger.explanations import describe_next_step
+from corral.bridge.ledger.explanations import describe_next_step, describe_retry
 from corral.overview.hops import AS_SAID, Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 
@@ -20,6 +20,9 @@ Gap = tuple[str, str]  # the missing step, and the suggested action
 def find_gap(records: Records, last: Hop) -> tuple[str | None, str]:
     """Return the step missing after the last hop (None if there is none) and the next action."""
     job = records.job
+    if job is not None and (retry := describe_retry(job)):
+        fact, advice = retry
+        return (fact if job.get("waiting_retry") else None), advice
     if job is not None and job.get("terminal_at"):
         reason = job.get("reason")
         code = job.get("error_code")

@@ -11,13 +11,14 @@ from typing import Final
 from corral.bridge.domain import Reason
 from corral.core.wire.usage_limits import find_reset_ms
 
-_NO_REQUESTS: Final = (
+NO_REQUESTS: Final = (
     Reason.ANSWER_NOT_DELIVERED,
     Reason.ANSWER_UNCLEAR,
-    Reason.NOT_APPROVED,
+    Reason.MERGED,
     Reason.NOT_THE_ASKER,
     Reason.NOTHING_TO_RETRY,
     Reason.REDACTED,
+    Reason.SENDER_NOT_ALLOWED,
 )
 
 
@@ -43,7 +44,7 @@ class PastJob:
 
     @property
     def is_request(self) -> bool:
-        return not self.is_command and self.reason not in _NO_REQUESTS
+        return not self.is_command and self.reason not in (*NO_REQUESTS, Reason.NOT_APPROVED)
 
     @property
     def failure(self) -> tuple[object, ...]:

@@ -77,6 +77,9 @@ class AgentSettings(BaseModel):
         default=False,
         description="Retry a possibly sent message, if the card also declares idempotency.",
     )
+    automatic_retries: bool = Field(
+        default=True, description="Honour the `auto_continue` of an agent behind Corral's gateway."
+    )
     request_timeout_s: float | None = Field(default=None, gt=0, le=3_600)
     task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
     input_wait_timeout_s: float | None = Field(default=None, gt=0, le=604_800)

@@ -24,7 +24,7 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
-from corral.bridge.intake import edits, events, pipeline, recipients
+from corral.bridge.intake import edits, events, mentions, pipeline, recipients
 from corral.bridge.intake.agent_cards import AgentCards
 from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.events import CANCEL_WORD, Users
@@ -106,7 +106,7 @@ async def _resolve_item(batch: Batch, item: Classified) -> Sequence[Classified]:
         results = await _reconsider_event(batch, item.position, reason)
         return results or [Ignored(item.event_id, reason, item.position)]
     if isinstance(item, Cancel):
-        return [await _add_cancel_notice(batch, replace(item, withdraws=True))]
+        return await _resolve_cancel(batch, replace(item, withdraws=True))
     return [item]
 
 
@@ -187,14 +187,28 @@ async def _resolve_reaction(batch: Batch, event: dict[str, Any], position: int) 
     return await pipeline.resolve_message(batch, facts)
 
 
-async def _add_cancel_notice(batch: Batch, cancel: Cancel) -> Cancel:
-    """Prepare the reply to a `!cancel` that has no effect. A reaction gets no reply."""
+async def _resolve_cancel(batch: Batch, cancel: Cancel) -> list[Cancel]:
+    """Limit a `!cancel` to the agents that it mentions, and prepare the reply if it has no effect.
+
+    A reaction gets no reply.
+    """
     event = batch.received[cancel.position]
     if event["type"] != "m.room.message":
-        return cancel
+        return [cancel]
+    message = events.parse_message(event, cancel.position)
+
+    def add_reply(ghost: str, *, any_agent: bool) -> Cancel:
+        reply = RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, message.to(ghost, CANCEL_WORD))
+        return replace(cancel, otherwise=replace(reply, any_agent=any_agent))
+
     ghosts = [link.ghost for link in await batch.list_open_requests(cancel.room_id, cancel.sender)]
-    ghosts = ghosts or await batch.list_usable_agents(cancel.room_id, cancel.sender)
-    if not ghosts:
-        return cancel
-    command = events.parse_message(event, cancel.position).to(ghosts[0], CANCEL_WORD)
-    return replace(cancel, otherwise=RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, command))
+    ghosts += await batch.list_usable_agents(cancel.room_id, cancel.sender)
+    users = mentions.find(message.content, message.body, batch.ghosts).users
+    if not users:
+        return [add_reply(ghosts[0], any_agent=True) if ghosts else cancel]
+    cancels = []
+    for user in users:
+        ghost = batch.ghosts.by_user[user]
+        limited = add_reply(ghost, any_agent=False) if ghost in ghosts else cancel
+        cancels.append(replace(limited, ghost=ghost, only_ghost=True))
+    return cancels

@@ -212,6 +212,11 @@ def format_agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
 def _describe_job(job: Mapping[str, Any]) -> str:
     cause = job.get("waits_for") or ""
     state = _STATES.get(job["state"], "waiting" if cause else "working")
+    if cause == wait_causes.Cause.AUTOMATIC_RETRY:
+        when = "when its turn comes"
+        if job["retry_in_s"] > 0:
+            when = f"in {wait_causes.format_limit(job['retry_in_s'])}"
+        return f"waiting for an automatic retry {when}"
     if cause in {wait_causes.Cause.ANSWER, wait_causes.Cause.CANCEL}:
         state = "waiting"
     summary = f"{state} ({job['age_s']:.0f} s old)"

@@ -47,7 +47,6 @@ class Facts:
     root_author: str = ""  # likewise, of the thread's root
     # It has no mention, and somebody else may have written since its sender was asked a question.
     is_contested: bool = False
-    stops_continuation: bool = False  # it says stop, and a failed request is to continue by itself
 
     @property
     def open_requests(self) -> list[Link]:
@@ -91,10 +90,6 @@ class Batch:
             facts.usable = await self.list_usable_agents(message.room_id, message.sender)
         if self._needs_links(facts, typed):
             facts.links = await self.get_links(message.room_id)
-            if keywords.is_stop(typed.text) and not facts.open_requests:
-                facts.stops_continuation = await self.store.has_continuation(
-                    message.room_id, message.sender
-                )
         if is_unmentioned and facts.links:
             facts.root_author = await self._read_root_author(facts)
             facts.replied_author = await self._read_replied_author(facts)

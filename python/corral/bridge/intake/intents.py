@@ -58,10 +58,9 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     text = typed.text
     is_new = typed.starts_conversation
     is_now = typed.is_urgent
-    if facts.links and facts.open_requests:
-        if not (is_new or is_now) and _names_option(facts, recipient, text):
-            return Answer(text)
-        target = _choose_request(facts, recipient)
+    if facts.links and not (is_new or is_now) and _names_option(facts, recipient, text):
+        return Answer(text)
+    if facts.links and (target := choose_request(facts, recipient)):
         if _is_stop(facts, recipient, text, target):
             return Stop(target)
         is_addressed = target.ghost == recipient.ghost and recipient.via is not Via.QUESTION
@@ -69,8 +68,6 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
             return Request(
                 text, may_answer=False, starts_conversation=is_new, interrupts=target.request
             )
-    if facts.stops_continuation:
-        return Command(text, commands.CANCEL)
     command = typed.command
     if command and typed.is_for_bridge:
         return Command(text, command)
@@ -92,16 +89,28 @@ def _names_option(facts: Facts, recipient: Recipient, text: str) -> bool:
     return any(approvals.names_choice(text, link.choices) for link in asking)
 
 
-def _choose_request(facts: Facts, recipient: Recipient) -> Link:
-    """Return the sender's open request that the message refers to, or else their oldest."""
-    anchors = {facts.message.reply_to, facts.message.thread_root} - {None}
+def choose_request(facts: Facts, recipient: Recipient) -> Link | None:
+    """Return the sender's open request that the message refers to, or else their oldest.
+
+    A message that names an agent or is in a thread means no other's request.
+    """
+    message = facts.message
+    requests = facts.open_requests
+    if recipient.is_named:
+        requests = [link for link in requests if link.ghost == recipient.ghost]
+    if root := message.thread_root:
+        requests = [link for link in requests if root in (link.event_id, *link.events)]
+    busy = {(link.ghost, link.context_key) for link in requests if not link.awaits_retry}
 
     def rank(link: Link) -> tuple[bool, ...]:
-        is_anchor = link.request in anchors
-        is_in_thread = link.event_id in anchors
-        return is_anchor, is_in_thread, link.ghost == recipient.ghost, link.asking
+        is_replied_to = message.reply_to in (link.request, *link.events)
+        is_root = link.request == message.thread_root
+        is_in_thread = link.event_id == message.reply_to
+        is_addressed = link.ghost == recipient.ghost
+        is_passed = link.awaits_retry and (link.ghost, link.context_key) in busy
+        return is_replied_to, is_root, is_in_thread, is_addressed, link.asking, not is_passed
 
-    return max(facts.open_requests, key=rank)
+    return max(requests, key=rank, default=None)
 
 
 def _is_stop(facts: Facts, recipient: Recipient, text: str, target: Link) -> bool:

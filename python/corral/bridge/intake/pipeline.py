@@ -83,6 +83,8 @@ def _explain_stopping(batch: Batch, facts: Facts, results: list[Classified]) -> 
     """Return the hint for a message that may mean stop, if its sender's work goes on."""
     message = facts.message
     earlier = [link for link in facts.open_requests if link.request != message.event_id]
+    if results:  # a later request cancels a waiting retry
+        earlier = [link for link in earlier if not link.awaits_retry]
     asking = {link.ghost for link in earlier if link.asking}
     working = {link.ghost for link in earlier} - asking
     if results:
@@ -179,9 +181,11 @@ async def _stops_background_work(
 ) -> bool:
     """With no open request, the word "stop" is a command only while the agent is still at work."""
     message = facts.message
-    if batch.work is None or isinstance(intent, Command) or facts.open_requests:
+    if batch.work is None or isinstance(intent, Command):
         return False
     if not keywords.is_stop(facts.text) or quotes.extract_attachments(message.content):
+        return False
+    if intents.choose_request(facts, recipient):
         return False
     return await batch.work.may_have_work(
         message.room_id, recipient.ghost, message.event_id, message.sender
@@ -216,6 +220,7 @@ def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
         position=message.position,
         otherwise=RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, command),
         ghost=recipient.ghost,
+        only_ghost=recipient.is_named,
         whole_turn=stop.target.request != message.reply_to,
         withdraws=True,
     )

@@ -209,7 +209,7 @@ async def _will_merge(batch: Batch, request: Mention) -> bool:
         return False
     links = await batch.get_links(request.room_id)
     queued = [link for link in links if link.request and link.ghost == request.ghost]
-    if not queued:
+    if not queued or queued[-1].awaits_retry:
         return False
     last = queued[-1]
     if last.waiting_s is None or last.request == request.event_id:

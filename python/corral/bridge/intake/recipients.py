@@ -48,6 +48,10 @@ class Recipient(NamedTuple):
     ambiguous: bool = False  # a command that names none of the room's several agents
     context_key: str | None = None  # of the request that a file follows
 
+    @property
+    def is_named(self) -> bool:
+        return self.via in (Via.MENTION, Via.REPLY)
+
 
 def find_recipients(facts: Facts, ghosts: Ghosts, rules: RoomRules) -> list[Recipient]:
     partner = find_direct_partner(facts.room, facts.event)
@@ -144,7 +148,7 @@ def _find_command_agents(facts: Facts) -> list[Recipient]:
 def _find_requested_agent(facts: Facts, rules: RoomRules) -> list[Recipient]:
     """A file without a mention belongs to a request that its sender has made."""
     message = facts.message
-    requests = facts.open_requests
+    requests = [link for link in facts.open_requests if not link.awaits_retry]
     if message.reply_to or message.thread_root or not requests:
         return []
     if not rules.merge_messages or not quotes.extract_attachments(message.content):

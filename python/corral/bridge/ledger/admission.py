@@ -274,7 +274,9 @@ class LedgerAdmission:
     async def _lock_jobs(connection: Connection, plan: Plan) -> bool:
         """Lock the jobs whose state the plan relies on. If one has moved on, plan again."""
         asking = {new.job_id for new in plan.controls if new.kind is ControlKind.CONTINUATION}
-        for statement, jobs in (("still_asking", asking), ("still_waiting", plan.waiting)):
+        stopping = {new.job_id for new in plan.controls if new.kind is ControlKind.CANCEL}
+        expected = {"still_asking": asking, "still_waiting": plan.waiting, "still_open": stopping}
+        for statement, jobs in expected.items():
             if jobs and len(await connection.fetch(SQL[statement], list(jobs))) != len(jobs):
                 return False
         return True

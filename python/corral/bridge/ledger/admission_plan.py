@@ -89,8 +89,6 @@ class Plan:
     redacted_in_retry: list[str] = field(default_factory=list)  # events that the retry shows so
     asides: dict[str, Question] = field(default_factory=dict)  # by new job; each has a notice
     delayed: dict[str, float] = field(default_factory=dict)  # ages of new jobs that may be asides
-    # The room, sender and target of each ❌ or deletion that may mean a job which will continue.
-    withdrawn: list[tuple[str, str | None, str]] = field(default_factory=list)
 
     @property
     def jobs_alone(self) -> bool:
@@ -106,7 +104,6 @@ class Plan:
             or self.detailed
             or self.windowed
             or self.delayed
-            or self.withdrawn
         )
 
     def job_columns(self) -> list[list[Any]]:
@@ -359,15 +356,13 @@ class _Planner:
                 self._cancel_job(job, cancel)
 
     def _plan_cancel(self, cancel: Cancel) -> None:
-        """If no open job is affected, post the fallback notice or withdraw a continuation."""
+        """If no open job is affected, post the fallback notice."""
         if cancel.ghost and not self._take_key(cancel.event_id, cancel.ghost):
             self._plan.ignored += 1
         elif not self._cancel_jobs(cancel):
             self._plan.ignored += 1
             if cancel.otherwise:
                 self._plan.notices.append(cancel.otherwise)
-            else:
-                self._plan.withdrawn.append((cancel.room_id, cancel.sender, cancel.target))
 
     def _cancel_jobs(self, cancel: Cancel) -> bool:
         """Cancel every job of the target: one message can address several agents."""
@@ -379,7 +374,7 @@ class _Planner:
                 continue
             if self._cancel_job(job, cancel):
                 has_effect = True
-            if cancel.withdraws and _is_own_turn(job, cancel):
+            if cancel.withdraws and _is_own_turn(job, cancel, jobs):
                 queued = _list_queued(job, jobs)
                 if self._withdraw_jobs(job, queued, cancel):
                     has_effect = True
@@ -391,7 +386,8 @@ class _Planner:
         """Return the jobs that the cancellation names and its sender may cancel, each once."""
         targets: dict[str, OpenJob] = {}
         for index, job in enumerate(jobs):
-            is_named = cancel.target in (job.event_id, job.thread_root, *job.ours, *job.merged)
+            events = (job.event_id, job.thread_root, *job.ours, *job.merged, *job.attempt_events)
+            is_named = cancel.target in events
             if is_named and self._may_cancel(cancel, job) and cancel.applies_to(job.ghost):
                 targets[job.job_id] = job
                 if cancel.whole_turn:
@@ -439,7 +435,6 @@ class _Planner:
         """Drop a waiting job silently, even one of this transaction. Cancel a running one."""
         self._plan.redacted.append(redaction.target)
         self._plan.redacted_in.append(redaction.room_id)
-        self._plan.withdrawn.append((redaction.room_id, None, redaction.target))
         for job in self._known.jobs:
             if job.room_id != redaction.room_id:
                 continue
@@ -455,9 +450,9 @@ class _Planner:
                     target=redaction.target,
                     position=redaction.position,
                 )
-                if self._cancel_job(job, cancel) and _is_own_turn(job, cancel):
-                    queued = _list_queued(job, self._list_open_jobs(job.room_id))
-                    self._withdraw_jobs(job, queued, cancel)
+                jobs = self._list_open_jobs(job.room_id)
+                if self._cancel_job(job, cancel) and _is_own_turn(job, cancel, jobs):
+                    self._withdraw_jobs(job, _list_queued(job, jobs), cancel)
 
     def _take_key(self, event_id: str, ghost: str) -> bool:
         """Mark an event that makes no job as seen. False if it was seen before."""
@@ -476,7 +471,8 @@ class _Planner:
             self._plan.canceled.append(control)
             self._plan.waiting.add(job.job_id)
             return True
-        if job.state is State.REPLY_PENDING or not control_fits(kind, job.controls, self._limits):
+        is_over = job.state is State.REPLY_PENDING and not job.will_retry
+        if is_over or not control_fits(kind, job.controls, self._limits):
             return False
         job.controls += 1
         job.closing = True
@@ -559,9 +555,12 @@ def _list_followers(head: OpenJob, later: Sequence[OpenJob]) -> list[OpenJob]:
     return followers
 
 
-def _is_own_turn(job: OpenJob, cancel: Cancel) -> bool:
+def _is_own_turn(job: OpenJob, cancel: Cancel, jobs: Sequence[OpenJob]) -> bool:
     """Whether a person stops their own work, rather than picking one message from the queue."""
     has_started = job.state is not State.PENDING
+    if job.awaits_retry:  # the first one stands for the work, and the others are its queue
+        earlier = jobs[: jobs.index(job)]
+        has_started = not any(_shares_sender_and_conversation(job, other) for other in earlier)
     is_own = job.sender == cancel.sender and job.origin in (Origin.MESSAGE, Origin.LATE)
     return is_own and (has_started or cancel.whole_turn)
 

@@ -19,10 +19,10 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
-from corral.bridge.ledger import background, kinds, steering
+from corral.bridge.ledger import automatic_retries, background, kinds, steering
 from corral.bridge.ledger.admission_plan import NewJob, Plan
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.schedules import commands, continuations, edits, retries, store
+from corral.bridge.ledger.schedules import commands, edits, retries, store
 from corral.core.chat.grammar import Kind
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
@@ -61,6 +61,8 @@ class Link:
     job_id: str = ""
     input_generation: int = 0
     is_report: bool = False  # the job only posts late output
+    awaits_retry: bool = False  # it is an automatic retry that is not in the queue yet
+    events: Sequence[str] = ()  # further events that name it
 
     @property
     def answer_code(self) -> str:
@@ -135,9 +137,6 @@ class Conversations:
         """Return the jobs in order, with the ids of their messages."""
         return await self._ledger.fetch(SQL["requests"], job_ids)
 
-    async def has_continuation(self, room_id: str, sender: str) -> bool:
-        return bool(await self._ledger.fetchval(SQL["has_continuation"], room_id, sender))
-
     async def follows_offer(self, room_id: str, sender: str, reply_to: str | None) -> bool:
         """Whether a message replies to a hand-off's offer, or is the first since one."""
         return bool(await self._ledger.fetchval(SQL["follows_offer"], room_id, sender, reply_to))
@@ -170,9 +169,6 @@ async def write(
         await _write_details(connection, job)
     for edit in plan.edits:
         await _write_edit(connection, edit, plan)
-    for room_id, sender, target in plan.withdrawn:
-        text = continuations.WITHDRAWN if sender else continuations.DELETED
-        await continuations.withdraw(connection, room_id, sender, target, text)
     for control in plan.controls:
         if control.attachments:
             await connection.execute(
@@ -199,18 +195,23 @@ async def _write_details(connection: Connection, job: NewJob) -> None:
     # A refused retry is only a command, so it does not hide the failure.
     is_command = request.is_command or bool(request.retry_of and job.reason)
     if is_command or request.separate:
-        await connection.execute(SQL["mark_standalone"], job.job_id, is_command, request.separate)
+        flags = (is_command, request.separate, kinds.only_shows(request.text))
+        await connection.execute(SQL["mark_standalone"], job.job_id, *flags)
     if request.retry_of and job.reason is None:
-        await continuations.prepare_claim(connection, job.job_id, request)
-        await connection.execute(
-            SQL["claim_retry"],
-            job.job_id,
-            request.retry_of,
-            RETRYABLE,
-            request.retry_with,
-            request.retry_events or None,
-        )
-        await continuations.count_retry(connection, job.job_id, request)
+        await claim_retry(connection, job.job_id, request)
+        await automatic_retries.drop_obsolete(connection)
+
+
+async def claim_retry(connection: Connection, job_id: str, request: Mention) -> None:
+    """Make a pending job the only retry of its failed jobs, or else deny it."""
+    await connection.execute(
+        SQL["claim_retry"],
+        job_id,
+        request.retry_of,
+        RETRYABLE,
+        request.retry_with,
+        request.retry_events or None,
+    )
 
 
 async def _add_notice(connection: Connection, notice: RoomNotice) -> bool:
@@ -260,8 +261,9 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
         request.summary.kind.value,
         request.summary.names,
         request.separate,
+        kinds.only_shows(request.text),
     )
-    if is_applied:
+    if is_applied or await automatic_retries.accept_edit(connection, request):
         plan.edited.append((job_id, edit.event_id))
     elif edit.otherwise:
         plan.notices.append(edit.otherwise)

@@ -20,12 +20,27 @@ def explain_job(row: Row) -> list[str]:
         lines.append(f"Its turn also has the later messages {', '.join(row['merged'])}.")
     if row["waits_for"]:
         lines.append(f"It waits for the older job {row['waits_for']} of its room.")
+    if row.get("failed_job"):
+        lines.append(f"It is the automatic retry of job {row['failed_job']}.")
     lines += _describe_call(row)
     if row["terminal_at"] is None:
         lines += _describe_open_job(row)
     else:
         lines += _describe_ended_job(row)
+    if retry := describe_retry(row):
+        fact, advice = retry
+        lines.append(f"Note that {fact}: {advice}")
     return lines
+
+
+def describe_retry(row: Row) -> tuple[str, str] | None:
+    """If the job's request runs again, return that fact and what the operator should do."""
+    if job_id := row.get("waiting_retry"):
+        fact = f"an automatic retry is due at {row['retry_at']}"
+        return fact, f"do not send it again; to prevent the retry, a2a-bridge cancel {job_id}"
+    if job_id := row.get("retried_by"):
+        return "the request was retried", f"do not send it again; see corral trace {job_id}"
+    return None
 
 
 def describe_next_step(row: Row) -> str | None:
@@ -85,7 +100,7 @@ def _describe_open_job(row: Row) -> list[str]:
         lines.append(f"Worker {row['lease_owner']} {_describe_lease(row)}.")
     elif row["due_in_s"] > 0:
         lines.append(f"It is due again in {row['due_in_s']:.0f} s.")
-    else:
+    elif not row.get("waiting_retry"):
         lines.append("It is due and waits for a worker.")
     if row["error_code"]:
         lines.append(f"Last error: {row['error_code']}, {row['failures']} failures in a row.")

@@ -102,7 +102,8 @@ class Job:
     steers: str | None = None  # the running job that it is meant for; see sql/steering.sql
     steering: str | None = None
     steering_task_id: str | None = None
-    continue_at: datetime | None = None  # see sql/continuations.sql
+    continue_at: datetime | None = None  # see sql/automatic_retries.sql
+    retry_history: Sequence[str] = ()
     continuations: int = 0
     start_by_ms: int | None = None
     summary: Summary = field(default_factory=Summary)  # the kind of its message, and its commands

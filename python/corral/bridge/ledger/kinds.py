@@ -4,7 +4,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.bridge.connection import Connection
-from corral.core.chat.grammar import Kind, Summary, summarise_prompt
+from corral.core.chat.commands import CLEAR
+from corral.core.chat.grammar import Kind, Summary, parse_message, summarise_prompt
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/kinds.sql")
@@ -15,6 +16,13 @@ def read_summary(row: Mapping[str, Any]) -> Summary:
     if row.get("kind") is None:
         return summarise_prompt(row["prompt"] or "", has_files=bool(row.get("attachments")))
     return Summary(Kind(row["kind"]), tuple(row["commands"]))
+
+
+def only_shows(text: str) -> bool:
+    """Whether a message has only commands that choose nothing, such as `!projects` or `!mode`."""
+    parsed = parse_message(text, is_for_agent=True)
+    chooses = any(call.argument or call.command is CLEAR for call in parsed.calls)
+    return not chooses and not parsed.request
 
 
 async def store_summary(connection: Connection, job_id: str, summary: Summary) -> None:

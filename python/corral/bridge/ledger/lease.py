@@ -55,9 +55,9 @@ def failure_facts(failure: Failure) -> Change:
     return "failure_facts", failure.nothing_ran, failure.resets_at_ms
 
 
-def planned_continuation(due_at: datetime) -> Change:
-    """The transition that records when a job will continue, for a commit with its result."""
-    return "plan_continuation", due_at
+def planned_retry(due_at: datetime, history: Sequence[str]) -> Change:
+    """The transition that records when a job will be retried, for a commit with its result."""
+    return "plan_retry", due_at, history
 
 
 def owed_cancellation() -> Change:
@@ -325,6 +325,9 @@ class LeasedJob:
 
     async def has_other_question(self) -> bool:
         return bool(await self._retry_read(self._ledger.fetchval, "has_other_question"))
+
+    async def is_mode_changed(self) -> bool:
+        return bool(await self._retry_read(self._ledger.fetchval, "is_mode_changed"))
 
     async def read_context_id(self) -> str | None:
         """The context id of this room's conversation with the agent."""

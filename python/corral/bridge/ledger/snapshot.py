@@ -30,6 +30,7 @@ from corral.bridge.incoming import (
     RoomNotice,
 )
 from corral.bridge.origins import RULES_OF, Origin
+from corral.bridge.wait_causes import Cause
 
 _CONTROLS: Final = (Cancel, Continuation, Redaction)
 
@@ -66,6 +67,8 @@ class OpenJob:
     aside_to: str | None = None
     wait_cause: str | None = None
     is_steered: bool = False  # it was possibly sent to a running turn
+    attempt_events: Sequence[str] = ()  # of the failed jobs that an automatic retry follows
+    will_retry: bool = False  # it has failed, and an automatic retry will take its place
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
@@ -74,6 +77,10 @@ class OpenJob:
         job.ours = tuple(event_id for event_id in job.ours or () if event_id)
         job.earlier = tuple(event_id for event_id in job.earlier if event_id)
         return job
+
+    @property
+    def awaits_retry(self) -> bool:
+        return self.wait_cause == Cause.AUTOMATIC_RETRY
 
     @property
     def question(self) -> Question:

@@ -19,7 +19,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin, Reason
 from corral.bridge.ledger import restores, unprompted
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.schedules import continuations, store, texts
+from corral.bridge.ledger.schedules import store, texts
 from corral.bridge.ledger.schedules.schedule import (
     RETENTION,
     Schedule,
@@ -30,6 +30,7 @@ from corral.bridge.ledger.schedules.schedule import (
 )
 from corral.bridge.ledger.schedules.store import SQL
 from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.waiting_runs import WaitingRuns
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -58,11 +59,13 @@ class Scheduler:
         admit_retry: Callable[[Schedule], Awaitable[bool]] | None = None,
         *,
         order_per_conversation: bool = False,
+        automatic_retries: AutomaticRetries | None = None,
     ) -> None:
         self._ledger = ledger
         self._noticed = noticed
         self._limits = limits
         self._admit_retry = admit_retry
+        self._automatic_retries = automatic_retries
         self._waiting = WaitingRuns(ledger, order_per_conversation)
         self._report_at_s = 0.0
         self._upkeep_at_s = 0.0
@@ -83,12 +86,10 @@ class Scheduler:
 
     async def tick(self) -> float:
         """Handle a batch of what is due, and return the time until the next tick."""
-        due_in_s, ended, has_runs, has_continuations = await self._ledger.fetchrow(SQL["peek"])
-        if has_continuations:
-            async with self._ledger.connection() as connection, connection.transaction():
-                has_ended = await continuations.cancel_obsolete(connection)
-            if has_ended:
-                self._noticed()
+        due_in_s, ended, has_runs, has_retries = await self._ledger.fetchrow(SQL["peek"])
+        if has_retries and self._automatic_retries:
+            await self._automatic_retries.advance()
+            self._noticed()
         if has_runs and time.monotonic() >= self._report_at_s:
             self._report_at_s = time.monotonic() + INTERVAL_S
             if await self._waiting.report():

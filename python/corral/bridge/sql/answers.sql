@@ -32,7 +32,7 @@ SELECT d.job_id FROM bridge_delegations AS d
              OR EXISTS (SELECT FROM bridge_delegation_controls
                          WHERE job_id = other.job_id AND state = 'prepared'
                            AND kind IN ('question', 'progress')))
-     EXCEPT SELECT unnest(ARRAY[d.primary_event_id, d.thread_root])
+     EXCEPT SELECT unnest(ARRAY[d.event_id, d.primary_event_id, d.thread_root])
      EXCEPT SELECT event_id FROM bridge_delegation_controls WHERE job_id = d.job_id
      EXCEPT SELECT post FROM refusals WHERE is_hint
      EXCEPT SELECT event_id FROM bridge_room_notices WHERE room_id = room.id AND kind = ANY ($3)

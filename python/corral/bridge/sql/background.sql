@@ -28,7 +28,8 @@ SELECT ghost, event_id, posted_at, posted_at > (SELECT created_at FROM stop) AS 
            terminal_at AS posted_at
       FROM bridge_delegations AS d, stop
      WHERE coalesce(moved_to, room_id) = $1 AND sender = $2 AND origin = 'message'
-       AND NOT is_command AND (attempts > 0 OR terminal_at IS NULL) AND d.created_at < stop.created_at
+       AND NOT is_command AND d.created_at < stop.created_at
+       AND (attempts > 0 AND terminal_at IS NOT NULL OR state = 'reply_pending')
     UNION ALL
     SELECT ghost, event_id, done_at
       FROM bridge_room_notices AS n, stop

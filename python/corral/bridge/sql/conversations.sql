@@ -10,11 +10,11 @@ SELECT EXISTS (SELECT FROM bridge_access WHERE admits_bridged);
 -- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
 -- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.
 SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2 AS asking,
-       waiting_s, question_event, choices, job_id, input_generation, is_report FROM (
+       waiting_s, question_event, choices, job_id, input_generation, is_report, awaits_retry, events FROM (
     SELECT event_id, room_id, ghost, asker, own, context_key, NULL AS request,
            false AS unrecorded, 0 AS rank, used_at, NULL::float8 AS waiting_s,
            NULL AS question_event, '{}'::text[] AS choices, '' AS job_id, 0 AS input_generation,
-           false AS is_report
+           false AS is_report, false AS awaits_retry, '{}'::text[] AS events
       FROM bridge_links WHERE event_id = ANY ($1::text[])
     UNION ALL
     SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
@@ -22,18 +22,21 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
            state = 'reply_pending' OR (placeholder AND primary_event_id IS NULL)
                OR EXISTS (SELECT FROM bridge_delegation_controls AS c
                            WHERE c.job_id = d.job_id AND c.state = 'prepared'),
-           1 + (state = 'awaiting_input')::integer, created_at,
+           1 + (state = 'awaiting_input')::integer,
+           CASE WHEN failed_job IS NULL THEN created_at ELSE bridge_requested_at(d) END,
            CASE WHEN state = 'pending' AND origin = 'message'
                 THEN extract(epoch FROM statement_timestamp() - created_at)::float8 END,
            (SELECT c.event_id FROM bridge_delegation_controls AS c
              WHERE c.job_id = d.job_id AND c.kind = 'question'
                AND c.input_generation = d.input_generation),
-           choices, job_id, input_generation, origin = 'late' AND input_generation = 0
+           choices, job_id, input_generation, origin = 'late' AND input_generation = 0 AND continue_at IS NULL,
+           retry_at IS NOT NULL,
+           CASE WHEN failed_job IS NOT NULL OR state <> 'pending' THEN bridge_job_events(d) ELSE '{}' END
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
     UNION ALL
     SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at, NULL,
-           NULL, '{}', '', 0, false
+           NULL, '{}', '', 0, false, false, '{}'
       FROM bridge_room_notices
      WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
 ) AS links ORDER BY rank, used_at;
@@ -47,12 +50,16 @@ SELECT EXISTS (
 
 -- name: recipients
 -- The agents that got the message $1 of sender $2 in room $3, as a request or as an answer, and
--- whether it still waits.
+-- whether it still waits. An agent's last row counts.
 SELECT ghost, state = 'pending' FROM bridge_delegations
  WHERE event_id = $1 AND sender = $2 AND room_id = $3
 UNION
+SELECT ghost, true FROM bridge_delegations
+ WHERE terminal_at IS NULL AND retry_at IS NOT NULL AND $1 = ANY (retry_events) AND sender = $2 AND room_id = $3
+UNION
 SELECT d.ghost, false FROM bridge_delegation_controls AS c JOIN bridge_delegations AS d USING (job_id)
- WHERE c.kind = 'continuation' AND c.source_event = $1 AND c.sender = $2 AND d.room_id = $3;
+ WHERE c.kind = 'continuation' AND c.source_event = $1 AND c.sender = $2 AND d.room_id = $3
+ ORDER BY 2;
 
 -- name: commands
 -- The notices that reply to the message $1 of sender $2 in room $3, except those of the kinds $4.
@@ -72,7 +79,7 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
 -- name: past_jobs
 -- The recent jobs of sender $1 in room $2, of agent $3 if that is set, for a `!retry` that replies
 -- to $4 in the thread $5. By default, the reasons $6 are retryable. The jobs of a timed retry stay
--- recent until a day after the schedule's end.
+-- recent until a day after the schedule's end. Until an automatic retry runs, the failed job stands for it.
 WITH notices AS MATERIALIZED (
     SELECT * FROM bridge_room_notices WHERE room_id = $2 AND (kind = 'new' OR event_id IN ($4, $5))
 )
@@ -94,15 +101,15 @@ SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.
        ($4 = ANY (own.events)) IS TRUE AS is_replied_to,
        ($5 IS NULL OR $5 = ANY (own.events || d.thread_root)) IS TRUE AS is_in_view
   FROM bridge_delegations AS d,
-       LATERAL (SELECT ARRAY[d.event_id, d.primary_event_id, d.edit_event_id, d.notice_event_id,
-                             d.progress_event_id] || d.part_event_ids || d.retry_events
+       LATERAL (SELECT bridge_job_events(d) || d.part_event_ids || d.retry_events
                        || ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id)
-                       || ARRAY(SELECT event_id FROM notices WHERE d.job_id = ANY (named_jobs))
+                       || ARRAY(SELECT event_id FROM notices WHERE named_jobs && (d.job_id || ARRAY(
+                                    SELECT job_id FROM bridge_delegations WHERE failed_job = d.job_id)))
                        AS events) AS own
  WHERE d.sender = $1 AND coalesce(d.moved_to, d.room_id) = $2
    AND (d.origin = 'message'
         OR d.origin = 'late' AND d.retryable AND strpos(bridge_conversation_key(d), E'\n') = 0)
-   AND d.ghost = coalesce($3, d.ghost)
+   AND d.ghost = coalesce($3, d.ghost) AND d.retry_at IS NULL
    AND (d.terminal_at IS NULL OR d.terminal_at > statement_timestamp() - interval '24 hours'
         OR d.job_id IN (SELECT unnest(retry_job || retry_with) FROM bridge_schedules
                          WHERE retry_job IS NOT NULL
@@ -130,7 +137,7 @@ SELECT d.job_id, d.ghost, d.retried_by, first.room_id, first.origin = 'late' AS 
  WHERE d.job_id = ANY ($1::text[]) ORDER BY d.seq;
 
 -- name: mark_standalone
-UPDATE bridge_delegations SET is_command = $2, separate = $3 WHERE job_id = $1;
+UPDATE bridge_delegations SET is_command = $2, separate = $3, only_shows = $4 WHERE job_id = $1;
 
 -- name: mark_withdrawn
 -- The room notice $1 speaks for the cancelled jobs $2. Their unsent hints no longer apply.
@@ -193,10 +200,6 @@ UPDATE bridge_delegations
        prompt = NULL, terminal_at = statement_timestamp()
  WHERE job_id = $1 AND state = 'pending' AND NOT EXISTS (SELECT FROM old);
 
--- name: has_continuation
-SELECT EXISTS (SELECT FROM bridge_schedules
-                WHERE is_automatic AND state <> 'ended' AND room_id = $1 AND owner = $2);
-
 -- name: follows_offer
 -- `!handoff` shows an offer too. Without the reply target $3, nothing else may have come since.
 WITH latest AS (
@@ -239,8 +242,8 @@ VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9) ON CONFLICT DO NOTHING RETURNING tru
 -- `!new` renames the context key $1 of ghost $2 to $3. Earlier jobs finish under the new name, so
 -- they cannot bring the old context back. $4: jobs that came after the command.
 UPDATE bridge_delegations SET context_key = $3
- WHERE terminal_at IS NULL AND coalesce(context_key, room_id) = $1 AND ghost = $2
-   AND NOT job_id = ANY ($4::text[]);
+ WHERE terminal_at IS NULL AND ghost = $2 AND NOT job_id = ANY ($4::text[])
+   AND (coalesce(context_key, room_id) = $1 OR retry_at IS NOT NULL AND moved_to = $1);
 
 -- name: retire_context
 UPDATE bridge_contexts SET room_id = $3 WHERE room_id = $1 AND ghost = $2;
@@ -282,7 +285,7 @@ UPDATE bridge_predecessors SET context_key = $3 WHERE context_key = $1 AND ghost
 -- Requests that have been queued for longer than $1. At most $2 signs are unsent at any time.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, reply_to)
 SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_delegations
- WHERE terminal_at IS NULL AND lease_owner IS NULL
+ WHERE terminal_at IS NULL AND lease_owner IS NULL AND retry_at IS NULL
    AND (state = 'pending' OR wait_cause IS NOT NULL AND state <> 'awaiting_input')
    AND origin = 'message' AND created_at < statement_timestamp() - $1::interval
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'waiting-' || job_id)
@@ -323,7 +326,7 @@ SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_
            SELECT FROM bridge_room_notices WHERE done_at IS NULL AND kind = 'alert' AND seq < n.seq))
    AND (event_id IS NULL OR NOT EXISTS (
            SELECT FROM bridge_delegations AS d
-            WHERE d.event_id = n.reply_to AND d.ghost = n.ghost
+            WHERE d.event_id = n.reply_to AND d.ghost = n.ghost AND d.retry_at IS NULL
               AND (d.state = 'pending' OR d.wait_cause IS NOT NULL)))
  ORDER BY kind = 'waiting', kind = 'delayed', seq LIMIT $2;
 

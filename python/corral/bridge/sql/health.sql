@@ -6,15 +6,13 @@ SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'o
 
 -- name: has_work
 -- Whether any loop that uses `periodic.Pace` may have something to do. A second worker counts,
--- because it may be dead or stalled. So does a continuation: the request that cancels it may start
--- and end between two looks. `min` reads an index, where `EXISTS` may scan every schedule.
+-- because it may be dead or stalled. `min` reads an index, where `EXISTS` may scan every schedule.
 SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL)
     OR EXISTS (SELECT FROM bridge_delegations WHERE notice_pending IS NOT NULL)
     OR EXISTS (SELECT FROM bridge_delegations WHERE cancel_due_at <= statement_timestamp())
     OR EXISTS (SELECT FROM bridge_room_notices WHERE done_at IS NULL)
     OR EXISTS (SELECT FROM bridge_encrypted_events WHERE outcome IS NULL)
     OR (SELECT min(open_job_id) FROM bridge_schedules) IS NOT NULL
-    OR (SELECT min(retry_job) FROM bridge_schedules WHERE is_automatic AND state <> 'ended') IS NOT NULL
     OR coalesce((SELECT min(wake_at) FROM bridge_schedules WHERE wake_at IS NOT NULL)
                 < statement_timestamp() + interval '2 seconds', false)
     OR EXISTS (SELECT FROM bridge_workers OFFSET 1);

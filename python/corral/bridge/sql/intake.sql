@@ -59,6 +59,9 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                        || coalesce(primary_event_id, nullif(progress_event_id, '')),
                'merged', ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id)
                          || CASE WHEN start_by_ms IS NOT NULL THEN retry_events END,
+               'attempt_events', CASE WHEN failed_job IS NOT NULL OR continue_at IS NOT NULL
+                                      THEN bridge_job_events(d) ELSE '{}' END,
+               'will_retry', continue_at IS NOT NULL,
                'controls', (SELECT count(*) FROM bridge_delegation_controls AS c
                              WHERE c.job_id = d.job_id),
                'answered', EXISTS (SELECT FROM bridge_delegation_controls AS c
@@ -72,7 +75,7 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                                 SELECT c.source_event FROM bridge_delegation_controls AS c
                                  WHERE c.job_id = d.job_id AND c.kind = 'continuation'
                                    AND c.state = 'applied')
-           ) ORDER BY seq)
+           ) ORDER BY coalesce(request_seq, seq))
              FROM bridge_delegations AS d
              LEFT JOIN LATERAL (
                  SELECT c.event_id AS question_event, c.message_id AS question_txn_id,
@@ -158,10 +161,15 @@ SELECT job_id FROM bridge_delegations
 SELECT job_id FROM bridge_delegations
  WHERE job_id = ANY ($1::text[]) AND state = 'pending' AND lease_owner IS NULL FOR UPDATE;
 
+-- name: still_open
+-- Likewise for jobs that get a cancellation: an automatic retry may have taken one's place.
+SELECT job_id FROM bridge_delegations
+ WHERE job_id = ANY ($1::text[]) AND terminal_at IS NULL FOR UPDATE;
+
 -- name: edit
 -- Give job $1 of sender $2 the prompt $3, files $4, kind $6 and commands $7 of an edit from time $5,
 -- unless it has a later one. $8: it has `corral.separate`.
--- The new generation fences a worker that is about to send the old text.
+-- $9: its commands only show something. The new generation fences a worker that is about to send the old text.
 -- No row means that the text was possibly sent, or is part of a merged turn. Run `lock_job` first,
 -- so that a merge in progress is seen.
 UPDATE bridge_delegations AS d
@@ -171,6 +179,7 @@ UPDATE bridge_delegations AS d
        commands = CASE WHEN edited_ms > $5 THEN commands ELSE $7 END,
        is_command = CASE WHEN edited_ms > $5 THEN is_command ELSE $6 = 'command' END,
        separate = CASE WHEN edited_ms > $5 THEN separate ELSE $8 END,
+       only_shows = CASE WHEN edited_ms > $5 THEN only_shows ELSE $9 END,
        mergeable = mergeable AND cardinality($7::text[]) = 0,
        edited_ms = greatest(edited_ms, $5), generation = generation + 1,
        lease_owner = NULL, lease_expires_at = NULL

@@ -32,7 +32,7 @@ SELECT later.* FROM bridge_delegations AS head
   JOIN bridge_delegations AS later
     ON later.terminal_at IS NULL AND later.room_id = head.room_id AND later.seq > head.seq
    AND later.ghost = head.ghost AND later.context_key IS NOT DISTINCT FROM head.context_key
- WHERE head.job_id = $1 AND later.state = 'pending' ORDER BY later.seq;
+ WHERE head.job_id = $1 AND later.state = 'pending' AND later.retry_at IS NULL ORDER BY later.seq;
 
 -- name: corrections
 SELECT * FROM bridge_delegations
@@ -219,9 +219,9 @@ UPDATE bridge_delegations SET generation = generation + 1, nothing_ran = $4, res
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 
--- name: plan_continuation
+-- name: plan_retry
 -- Precedes `result`.
-UPDATE bridge_delegations SET generation = generation + 1, continue_at = $4
+UPDATE bridge_delegations SET generation = generation + 1, continue_at = $4, retry_history = $5
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 
@@ -537,6 +537,18 @@ SELECT c.context_id,
   FROM bridge_delegations AS d
   LEFT JOIN bridge_contexts AS c ON c.room_id = coalesce(d.context_key, d.room_id) AND c.ghost = d.ghost
  WHERE d.job_id = $1;
+
+-- name: is_mode_changed
+-- Whether anybody has chosen a mode in the conversation since the request that the job retries.
+SELECT EXISTS (
+    SELECT FROM bridge_delegations AS d
+      JOIN bridge_delegations AS first ON first.job_id = d.retry_of
+      JOIN bridge_delegations AS later ON later.seq > first.seq AND later.ghost = d.ghost
+     WHERE d.job_id = $1 AND 'mode' = ANY (later.commands) AND NOT later.only_shows
+       AND later.retry_of IS DISTINCT FROM d.retry_of
+       AND (later.attempts > 0 OR later.steering IN ('sent', 'accepted', 'unknown'))
+       AND (later.failed_job IS NULL OR later.request_seq > first.seq)
+       AND bridge_conversation_key(later) IN (bridge_conversation_key(d), d.moved_to));
 
 -- name: clocks
 -- Seconds until each deadline (negative once it has passed) and since each step, and whether a

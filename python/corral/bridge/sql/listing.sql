@@ -47,8 +47,9 @@ WITH requests AS (
                                    AND older.seq < d.seq AND bridge_queues_behind(d, older)) THEN 'stuck'
                ELSE 'queued'
            END AS state,
-           coalesce(reason, error_code, state) AS reason,
-           CASE WHEN state IN ('ambiguous', 'dead') THEN resolved_at IS NULL END AS unresolved,
+           coalesce(reason, error_code, CASE WHEN retry_at IS NOT NULL THEN wait_cause END, state) AS reason,
+           CASE WHEN state IN ('ambiguous', 'dead') THEN resolved_at IS NULL
+                WHEN terminal_at IS NOT NULL AND continue_at IS NOT NULL THEN false END AS unresolved,
            CASE origin WHEN 'message' THEN event_id END AS event_id, task_id
       FROM bridge_delegations AS d
      WHERE created_at BETWEEN $8 AND $9

@@ -14,10 +14,11 @@ SELECT job_id, event_id, state, reason, room_id, ghost, attempts, failures, erro
 -- name: find
 -- Find jobs by any related id. A transaction id can match several: one transaction may hold several
 -- mentions, and a homeserver may reuse the id.
--- A merged message leads to the job that has its turn.
+-- A merged message leads to the job that has its turn, and a retried one to its latest attempt.
 SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
- WHERE $1 IN (job_id, event_id, a2a_message_id, task_id, primary_event_id, edit_event_id,
-              notice_event_id)
+ WHERE $1 IN (job_id, a2a_message_id, task_id, primary_event_id, edit_event_id, notice_event_id)
+    OR seq IN (SELECT max(seq) FROM bridge_delegations
+                WHERE event_id = $1 AND retry_at IS NULL GROUP BY ghost)
     OR $1 = ANY (part_event_ids)
     OR job_id = (SELECT job_id FROM bridge_delegations
                   WHERE origin = 'schedule' AND origin_name = $1 ORDER BY seq DESC LIMIT 1)
@@ -41,6 +42,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
               ORDER BY seq) AS merged,
        d.origin, d.origin_name, d.canceled_by, d.faults, d.cause, d.held, t.txn_id, t.epoch,
+       d.failed_job, d.retried_by, waiting.job_id AS waiting_retry, waiting.retry_at,
        d.wait_cause, d.cancel_due_at IS NOT NULL AS owes_cancellation,
        d.lease_expires_at > statement_timestamp() AS lease_valid,
        extract(epoch FROM d.due_at - statement_timestamp())::float8 AS due_in_s,
@@ -55,6 +57,9 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
          LIMIT 1) AS waits_for
   FROM bridge_delegations AS d
   LEFT JOIN bridge_appservice_transactions AS t ON t.id = d.transaction_id
+  LEFT JOIN bridge_delegations AS waiting
+    ON waiting.terminal_at IS NULL AND waiting.retry_at IS NOT NULL
+   AND d.job_id IN (waiting.job_id, waiting.failed_job)
  WHERE d.job_id = $1;
 
 -- name: controls
@@ -70,10 +75,11 @@ UPDATE bridge_delegations
 RETURNING state;
 
 -- name: gauges
--- A job that only waits for an agent's work or question on an older one has no age.
+-- A job that only waits for an agent's work or question on an older one has no age, nor has a
+-- waiting retry.
 SELECT state, count(*) AS jobs,
        coalesce(extract(epoch FROM statement_timestamp() - min(created_at) FILTER (
-           WHERE state <> 'pending' OR error_code IS NOT NULL OR NOT EXISTS (
+           WHERE state <> 'pending' OR error_code IS NOT NULL OR retry_at IS NULL AND NOT EXISTS (
                SELECT FROM bridge_delegations AS older
                 WHERE older.terminal_at IS NULL AND older.room_id = d.room_id AND older.seq < d.seq
                   AND older.state IN ('awaiting_task', 'awaiting_input')

@@ -8,8 +8,7 @@ SELECT statement_timestamp();
 SELECT pg_advisory_xact_lock(1129272898, 5);
 
 -- name: count_owned
-SELECT count(*) FROM bridge_schedules WHERE owner = $1 AND state <> 'ended' AND source <> 'config'
-   AND NOT is_automatic;
+SELECT count(*) FROM bridge_schedules WHERE owner = $1 AND state <> 'ended' AND source <> 'config';
 
 -- name: create
 INSERT INTO bridge_schedules
@@ -160,7 +159,7 @@ UPDATE bridge_room_notices SET body = $2 WHERE notice_id = $1;
 
 -- name: peek
 -- Seconds until a schedule is due (NULL if none is), whether a run has ended uncounted, and whether
--- any is uncounted. Last, whether a continuation waits.
+-- any is uncounted. Last, whether an automatic retry waits.
 SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_at IS NOT NULL)
                           - statement_timestamp())::float8 AS due_in_s,
        (SELECT count(*) FROM bridge_schedules AS s
@@ -169,7 +168,8 @@ SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_
                             WHERE job_id = s.open_job_id AND terminal_at IS NULL)) > 0 AS ended,
        (SELECT min(open_job_id) FROM bridge_schedules) IS NOT NULL AS has_runs,
        (SELECT min(retry_job) FROM bridge_schedules WHERE is_automatic AND state <> 'ended') IS NOT NULL
-           AS has_continuations;
+           OR EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL AND retry_at IS NOT NULL)
+           AS has_retries;
 
 -- name: waiting_runs
 -- Schedules whose run waits for its agent, is being retried, or is queued behind an open question.

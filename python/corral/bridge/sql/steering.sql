@@ -14,7 +14,7 @@ WITH own AS (
                            SELECT reply_to FROM bridge_room_notices WHERE event_id = $4) AS is_named
       FROM bridge_delegations
      WHERE (sender, ghost, coalesce(context_key, room_id)) = ($1, $2, $3)
-       AND origin = 'message' AND attempts = 0 AND job_id <> ALL ($5::text[])
+       AND origin = 'message' AND attempts = 0 AND failed_job IS NULL AND job_id <> ALL ($5::text[])
 ), latest AS (
     -- One that was just steered counts, so that a repeated `!now` does not pick an earlier one.
     SELECT * FROM own
@@ -30,7 +30,7 @@ SELECT d.aside_to IS NOT NULL AS is_aside, d.attachments IS NOT NULL AS has_file
        turn.job_id AS turn_id, turn.is_asking, d.kind, d.commands, d.prompt,
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost)
-                  AND seq < d.seq AND state <> 'reply_pending') AS is_queued
+                  AND seq < d.seq AND state <> 'reply_pending' AND retry_at IS NULL) AS is_queued
   FROM bridge_delegations AS d
   LEFT JOIN LATERAL (
       SELECT job_id, state = 'awaiting_input' AND NOT EXISTS (
@@ -90,7 +90,7 @@ SELECT extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s
        turn.canceled_by IS NOT NULL OR turn.reason <> 'answered' AS is_stopped,
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost)
-                  AND seq < d.seq AND state = 'pending'
+                  AND seq < d.seq AND state = 'pending' AND retry_at IS NULL
                   AND kind IS DISTINCT FROM 'request') AS follows_command
   FROM bridge_delegations AS d LEFT JOIN bridge_delegations AS turn ON turn.job_id = d.steers
  WHERE d.job_id = $1;
@@ -180,7 +180,7 @@ SELECT 'offer-' || turn.job_id, 'steering', d.room_id, d.ghost, d.sender, d.even
  WHERE turn.terminal_at IS NULL AND turn.steerable AND turn.state = 'awaiting_task'
    AND turn.wait_cause IS NULL AND turn.canceled_by IS NULL AND NOT turn.held
    AND d.state = 'pending' AND d.origin = 'message' AND d.kind = 'request'
-   AND num_nonnulls(d.steering, d.aside_to, d.attachments, d.moved_to) = 0
+   AND num_nonnulls(d.steering, d.aside_to, d.attachments, d.moved_to, d.failed_job) = 0
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'offer-' || turn.job_id)
    AND NOT EXISTS (SELECT FROM bridge_room_notices
                     WHERE reply_to = d.event_id AND kind = 'how_to_stop')

@@ -52,6 +52,7 @@ SELECT notice_id, 'delayed', room, ghost, sender,
            WHEN 'answer' THEN true
            WHEN 'offline' THEN origin = 'message' AND state <> 'awaiting_input'
            WHEN 'earlier' THEN false
+           WHEN 'automatic_retry' THEN false
            WHEN 'reconnect' THEN false
            ELSE origin = 'message' AND waits_for IS NOT NULL AND coalesce(waited_s, age_s)
                 >= CASE WHEN wait_cause IN ('delivery', 'inbox') THEN $5::float8 ELSE $4::float8 END
@@ -71,6 +72,7 @@ SELECT waits_for, wait_cause, wait_limit_s - waited_s AS left_s, age_s,
 -- name: room_status
 -- Only a task that its agent has accepted, and that waits for nothing, has no cause.
 SELECT ghost, state, step, age_s,
+       extract(epoch FROM retry_at - statement_timestamp())::float8 AS retry_in_s,
        CASE WHEN state = 'a2a_prepared' AND attempts > never_left
                  AND coalesce(waits_for, 'full') = 'full' THEN 'response'
             WHEN waits_for IS NOT NULL THEN waits_for
@@ -80,4 +82,4 @@ SELECT ghost, state, step, age_s,
        END AS waits_for,
        CASE WHEN origin IN ('message', 'late') AND sender <> '' THEN sender
             ELSE origin || ' ' || origin_name END AS sender
-  FROM waits WHERE room = $4 ORDER BY seq;
+  FROM waits WHERE room = $4 ORDER BY coalesce(request_seq, seq);

@@ -47,6 +47,7 @@ class AgentPolicy:
     # False: the timeout is only a default, which a gateway's card replaces.
     is_task_timeout_set: bool = True
     is_input_timeout_set: bool = True
+    automatic_retries: bool = True
 
     def trusts_idempotency(self, card: ports.CardResult) -> bool:
         """Whether both the operator and the card allow a possibly sent call to be repeated."""

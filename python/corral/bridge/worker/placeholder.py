@@ -2,7 +2,7 @@
 
 from corral.bridge import crashpoints
 from corral.bridge.ids import Stage
-from corral.bridge.worker import send_event
+from corral.bridge.worker import automatic_retries, send_event
 from corral.bridge.worker.context import JobRun
 from corral.core.crashpoints import crashpoint
 
@@ -14,7 +14,7 @@ async def send_placeholder(run: JobRun, *, required: bool) -> bool:
     if run.job.primary_event_id is not None:
         return False
     if not run.job.placeholder:  # a planned one was possibly sent, so it is always sent again
-        if silent:
+        if silent or (not required and await automatic_retries.is_probing(run)):
             return False
         await run.lease.plan_placeholder()
     txn_id = send_event.event_txn_id(run, Stage.PRIMARY)

@@ -18,7 +18,7 @@ from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import TaskView
-from corral.bridge.worker import controls, earlier_posts, endings, send_event
+from corral.bridge.worker import automatic_retries, controls, earlier_posts, endings, send_event
 from corral.bridge.worker.context import JobRun
 from corral.bridge.worker.steps import SILENT, Silence, format_step, format_todo
 from corral.core.crashpoints import crashpoint
@@ -90,6 +90,8 @@ class Progress:
             return True
         is_wanted = job.plain and not job.quiet and policy.limits.progress_posts_max
         if not is_wanted or age_s < min(policy.placeholder_after_s, MESSAGE_AFTER_S):
+            return False
+        if await automatic_retries.is_probing(self._run):
             return False
         clocks = await self._run.lease.read_clocks()
         return (clocks.since_prepared_s or age_s) >= MESSAGE_AFTER_S
@@ -184,7 +186,7 @@ async def close_message(run: JobRun) -> None:
             await run.lease.record_progress_event(earlier.event_id)
         if run.job.progress_event_id or await endings.is_placeholder_left(run):
             txn_id = send_event.event_txn_id(run, Stage.PROGRESS, slot=1)
-            outcome = endings.name_outcome(run.job.reason)
+            outcome = "Paused." if run.job.continue_at else endings.name_outcome(run.job.reason)
             await _post_partial_edit(run, txn_id, outcome, required=True)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from corral.bridge import crashpoints
+from corral.bridge.chat.retry_policy import is_same_outage
 from corral.bridge.domain import RETRYABLE, Origin, Reason, State
 from corral.bridge.ids import Stage
 from corral.bridge.ledger.jobs import Job
@@ -23,8 +24,8 @@ from corral.bridge.matrix.messages import (
 from corral.bridge.matrix.render_budget import run_renderer
 from corral.bridge.ports import Artifact, Content, Place, Reader
 from corral.bridge.worker import (
+    automatic_retries,
     cancellations,
-    continuations,
     controls,
     earlier_posts,
     endings,
@@ -66,7 +67,7 @@ async def deliver_result(run: JobRun) -> None:
         await run.lease.steering.warn_of_loss(run.job)
     await own_turns.enforce_limits(run)
     crashpoint(crashpoints.FINISHING)
-    await continuations.finish_job(run)
+    await automatic_retries.finish_job(run)
     crashpoint(crashpoints.FINISHED)
 
 
@@ -163,6 +164,8 @@ async def _is_silent(run: JobRun) -> bool:
     job = run.job
     if job.origin is Origin.SCHEDULE and job.intended is not State.DELIVERED:
         return await run.lease.read_with(partial(runs.is_outage_reported, job.job_id))
+    if job.continue_at and not job.artifacts:
+        return is_same_outage(job.retry_history)
     return job.reason is Reason.NOTHING_TO_REPORT
 
 

@@ -16,16 +16,16 @@ from corral.bridge.ledger.lease import (
     failure_details,
     failure_facts,
     owed_cancellation,
-    planned_continuation,
+    planned_retry,
 )
 from corral.bridge.ledger.steering import Steering
 from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.wait_causes import Cause
 from corral.bridge.worker import (
+    automatic_retries,
     blocking,
     budget_check,
     cancellations,
-    continuations,
     merge,
     old_gateways,
     preflight,
@@ -45,7 +45,6 @@ from corral.core.wire.waits import NOT_STARTED_OUTCOME
 CANCEL_TIMEOUT_S: Final = 5.0  # of the search for a cancelled call's task
 CAUSE_MAX_CHARS: Final = 300
 DECLINED: Final = "The agent declined this request."
-INTERRUPTED_BETWEEN_STEPS: Final = "The agent was interrupted between two steps."
 _CONTEXT_REFUSALS: Final = frozenset(
     {INVALID_PARAMS_CODE, "a2a_rpc_invalid_request", "a2a_rpc_unsupported_operation"}
 )
@@ -137,6 +136,9 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
         return
     if refusal := old_gateways.find_refusal(job.summary, card):
         await run.commit_result(Reason.TASK_REJECTED, text=refusal)
+        return
+    if job.start_by_ms and not automatic_retries.is_allowed(run, card):
+        await run.commit_result(Reason.TASK_REJECTED, text=automatic_retries.FORBIDDEN)
         return
     await merge.merge_waiting(run)
     known_id, lineage = await run.lease.read_conversation()
@@ -331,22 +333,23 @@ async def _describe_failure(
 ) -> tuple[Reason, str, list[Change]]:
     """Return a failed task's reason and text, and the transitions to commit with them."""
     changes = []
-    outlook = ""
-    if plan := await continuations.plan_continuation(run, view):
-        outlook = plan.outlook
-        changes.append(planned_continuation(plan.due_at))
+    failure = content.read_failure(view)
     if view.notice in a2a.INTERRUPTED_OUTCOMES:
-        text = content.read_failure(view).actions
-        if outlook:
-            text = f"{INTERRUPTED_BETWEEN_STEPS}\n\n{text}\n\n{outlook}"
-        return Reason.TASK_INTERRUPTED, text, changes
-    reason = Reason.TASK_FAILED
-    if view.notice:
+        reason = Reason.TASK_INTERRUPTED
+        text = failure.actions
+    elif view.notice:
         reason = Reason.RUN_FAILED
-        failure = content.read_failure(view)
-        text = await explain_reset(run, text, failure.resets_at_ms, outlook)
-        changes.append(failure_facts(failure))
-    changes.append(_explain_failure(view))
+        text = await explain_reset(run, text, failure.resets_at_ms)
+        changes += [failure_facts(failure), _explain_failure(view)]
+    else:
+        return Reason.TASK_FAILED, text, [_explain_failure(view)]
+    plan = await automatic_retries.plan_retry(run, view, did_no_work=_did_no_work(view))
+    if isinstance(plan, automatic_retries.Retry):
+        return reason, plan.notice, [*changes, planned_retry(plan.due_at, plan.history)]
+    if plan:
+        first_line, newline, rest = text.partition("\n")  # the agent's own text may follow
+        text = f"{first_line}\n\nI will not continue by myself, because {plan.because}."
+        text = f"{text}{newline}{rest}".lstrip()
     return reason, text, changes
 
 
@@ -365,7 +368,7 @@ def _explain_failure(view: ports.TaskView) -> Change:
 def _did_no_work(view: ports.TaskView) -> bool:
     """Whether nothing ran, or the model failed before any tool call. A crash proves neither."""
     failure = content.read_failure(view)
-    if failure.actions or not view.notice:
+    if failure.actions or failure.made_progress or not view.notice:
         return False
     return view.notice == "agent_error" or failure.nothing_ran or bool(failure.resets_at_ms)
 

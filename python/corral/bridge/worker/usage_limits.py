@@ -9,21 +9,16 @@ from corral.core.times.recurrence import ONCE, Recurrence, RecurrenceError, find
 from corral.core.wire.usage_limits import format_reset
 
 
-async def explain_reset(run: JobRun, notice: str, resets_at_ms: int, outlook: str = "") -> str:
-    """Only a notice's first line is the server's own. The agent's text so far may follow it.
-
-    `outlook` says that the request continues by itself, and replaces the command.
-    """
-    cause, newline, rest = notice.partition("\n")
+async def explain_reset(run: JobRun, notice: str, resets_at_ms: int) -> str:
+    """Only a notice's first line is the server's own. The agent's text so far may follow it."""
     if not resets_at_ms:
-        return f"{cause}\n\n{outlook}{newline}{rest}" if outlook else notice
+        return notice
+    cause, newline, rest = notice.partition("\n")
     reset = datetime.fromtimestamp(resets_at_ms / 1000, UTC)
     limits = await run.read_schedule_limits()
     local = await asyncio.to_thread(Recurrence(ONCE, limits.time_zone).format_instant, reset)
     cause = cause.replace(format_reset(reset), local)
-    if outlook:
-        cause += f"\n\n{outlook}"
-    elif run.job.may_be_retried and limits.per_user_max:
+    if run.job.may_be_retried and limits.per_user_max:
         when = await asyncio.to_thread(format_when, reset, limits.time_zone)
         cause += f"\n\nTo continue then, send `!retry {when}`."
     return cause + newline + rest

@@ -59,10 +59,19 @@ def explain(output: Output, agent: str, id_: str, source: str | None, show_conte
     help="The first run's side effects; stored in the new entry and in the ledger.",
 )
 @click.option("--content", metavar="TEXT|-", help="The text, if it was trimmed; - reads stdin.")
+@click.option(
+    "--not-retried", is_flag=True, help="You have checked that the bridge has no retry of it."
+)
 @json_option
 @click.pass_obj
 def resubmit(
-    output: Output, agent: str, id_: str, source: str | None, reconciled: str, content: str | None
+    output: Output,
+    agent: str,
+    id_: str,
+    source: str | None,
+    reconciled: str,
+    content: str | None,
+    not_retried: bool = False,
 ) -> None:
     """Resend a message that got no reply.
 
@@ -85,8 +94,14 @@ def resubmit(
     (case,) = cases
     body = _body(content, case)
     again = resubmission.decide(case.entry, case.known, case.evidence, reconciled, body)
-    entry_id = _send(case, again)
     turn: Any = case.known.turn
+    if case.may_be_retried and not not_retried:
+        raise resubmission.ResubmitRefusedError(
+            f"{case.entry} was not resubmitted: the bridge may retry it by itself",
+            hint=f"if 'corral trace {turn['turn_id']}' shows no retry, add --not-retried",
+            ids={"entry": case.entry},
+        )
+    entry_id = _send(case, again)
     fields = {
         "entry_id": entry_id,
         "message_id": again.message_id,

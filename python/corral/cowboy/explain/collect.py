@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
@@ -10,7 +10,7 @@ from corral.cowboy.config import SourceConfig
 from corral.cowboy.control_socket import RemoteError, ask
 from corral.cowboy.domain import classify_id, parse_turn_id, unpack_id
 from corral.cowboy.explain import collect_redis
-from corral.cowboy.explain.facts import Evidence, Known, Seen
+from corral.cowboy.explain.facts import CHECK_RETRY, Evidence, Known, Seen
 from corral.cowboy.explain.rules import Explanation, explain
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
 from corral.cowboy.streams.admin import open_wire
@@ -18,6 +18,7 @@ from corral.cowboy.streams.admin_access import operator_endpoint
 from corral.cowboy.streams.connection import RedisFault
 
 ASK_TIMEOUT_S: Final = 30.0
+RETRIED_OUTCOMES: Final = ("interrupted", "exit_nonzero", "agent_error")
 
 
 @dataclass(frozen=True)
@@ -31,7 +32,15 @@ class Case:
 
     @property
     def explanation(self) -> Explanation:
-        return explain(self.entry, self.evidence.seen, self.known, self.source.reclaim_idle_ms)
+        usual = explain(self.entry, self.evidence.seen, self.known, self.source.reclaim_idle_ms)
+        return replace(usual, todo=CHECK_RETRY + usual.todo) if self.may_be_retried else usual
+
+    @property
+    def may_be_retried(self) -> bool:
+        """Only the bridge's ledger has the retry. A gateway's turn has its task as its thread."""
+        turn = self.known.turn or {}
+        is_enabled = getattr(self.source.runner, "auto_continue", False)
+        return is_enabled and bool(turn.get("thread")) and turn["outcome"] in RETRIED_OUTCOMES
 
     @property
     def found(self) -> bool:

@@ -3,9 +3,12 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
+from typing import Any, Final
 
 Fields = Mapping[bytes, bytes]
+CHECK_RETRY: Final = (
+    "the bridge may retry it by itself, so run 'corral trace' there first. If it has no retry, "
+)
 
 
 class Delivery(StrEnum):

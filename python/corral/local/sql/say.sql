@@ -17,7 +17,8 @@ SELECT
         FROM bridge_delegation_controls control JOIN bridge_delegations asking USING (job_id)
         WHERE control.source_event = $1 AND control.kind = 'continuation' LIMIT 1
     ) AS answered
-FROM (SELECT) one LEFT JOIN bridge_delegations job ON job.event_id = $1 AND job.ghost = $2;
+FROM (SELECT) one LEFT JOIN bridge_delegations job ON job.event_id = $1 AND job.ghost = $2
+ORDER BY job.seq LIMIT 1;
 
 -- name: reason
-SELECT reason FROM bridge_delegations WHERE event_id = $1 AND ghost = $2;
+SELECT reason FROM bridge_delegations WHERE event_id = $1 AND ghost = $2 ORDER BY seq LIMIT 1;

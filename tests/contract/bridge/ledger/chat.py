@@ -143,7 +143,7 @@ class InProcessBridge:
         """Wait for the event's job, and return why it ended. None: the event has no job."""
         queued = "SELECT count(event) = 0 FROM bridge_encrypted_events WHERE event_id = $1"
         await self.wait_for_row(queued, event_id)
-        job = "FROM bridge_delegations WHERE event_id = $1"
+        job = "FROM bridge_delegations WHERE event_id = $1 AND failed_job IS NULL"
         await self.wait_for_row(f"SELECT count(*) = count(terminal_at) {job}", event_id)
         return await self.ledger.fetchval(f"SELECT reason {job}", event_id)
 

@@ -11,6 +11,7 @@ from corral.core.wire.a2a import HELD_OUTCOME
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE
 from tests.contract.bridge.ledger.test_absent_agents import FAST, GATEWAY, Link
+from tests.contract.bridge.ledger.test_automatic_retries import script_failures
 from tests.unit.bridge.test_domain import read_substates
 
 pytestmark = pytest.mark.suite("ci")
@@ -31,7 +32,7 @@ BEGIN
     END LOOP;
     RETURN NULL;
 END $$;
-CREATE TRIGGER observe AFTER UPDATE ON bridge_delegations
+CREATE TRIGGER observe AFTER INSERT OR UPDATE ON bridge_delegations
     FOR EACH ROW EXECUTE FUNCTION observed.record(CONDITIONS)
 """.replace("CONDITIONS", ", ".join(f"$${condition}$$" for condition in SUBSTATES))
 
@@ -104,10 +105,12 @@ async def wait_through_outage(chat):
 @pytest.mark.usefixtures("observed")
 async def test_the_bridge_agrees_with_the_table_of_substates(chat, monkeypatch):
     monkeypatch.setattr(poll, "QUEUED_AFTER_S", 0)
-    chat.agent.card_answer = replace(GATEWAY, steering=True)
+    chat.agent.card_answer = replace(GATEWAY, steering=True, chat=True)
     await chat.start(**FAST, concurrency=1, room_rate_per_min=0)
     await steer_and_hold(chat)
     await wait_for_full_agent(chat)
+    script_failures(chat.agent)
+    await chat.ask("fail limit x", room=DIRECT)
     await wait_through_outage(chat)
     entries = await chat.ledger.fetch("SELECT DISTINCT condition, state FROM observed.entries")
     assert {condition for condition, _ in entries} == set(SUBSTATES)

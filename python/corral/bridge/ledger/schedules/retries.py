@@ -5,7 +5,7 @@ from datetime import datetime
 from corral.bridge.connection import Connection
 from corral.bridge.domain import ScheduleLimits
 from corral.bridge.incoming import RoomNotice
-from corral.bridge.ledger.schedules import continuations, store
+from corral.bridge.ledger.schedules import store
 from corral.bridge.ledger.schedules.schedule import Schedule, StopReason
 from corral.bridge.ledger.schedules.store import SQL, Requester, ScheduleError
 from corral.core.times.recurrence import ONCE, Recurrence
@@ -39,13 +39,13 @@ async def create_retry(
 
 
 async def cancel_retries(connection: Connection, command: RoomNotice) -> None:
-    """A `!cancel` that finds no open request means its sender's timed retries in the room."""
-    if await continuations.withdraw(connection, command.room_id, command.sender, None):
-        await connection.execute(SQL["set_reply"], command.notice_id, continuations.WITHDRAWN)
-    rows = await connection.fetch(SQL["in_room"], command.room_id, command.sender)
-    own = [
-        row["schedule_id"] for row in rows if row["retry_job"] and row["owner"] == command.sender
-    ]
+    """A `!cancel` that finds no open request means its sender's timed retries that it names."""
+    own = []
+    for row in await connection.fetch(SQL["in_room"], command.room_id, command.sender):
+        is_for_agent = command.any_agent or row["ghost"] == command.ghost
+        is_in_view = command.thread_root in (None, row["thread_root"], row["event_id"])
+        if row["retry_job"] and row["owner"] == command.sender and is_for_agent and is_in_view:
+            own.append(row["schedule_id"])
     if own:
         await store.end_schedules(connection, own, StopReason.REQUESTED, command.sender)
         names = ", ".join(f"`{name}`" for name in own)
@@ -59,6 +59,4 @@ async def end_with_conversation(connection: Connection, context_key: str, ghost:
         name = schedule.schedule_id
         await store.end_schedules(connection, [name], StopReason.REQUESTED, "")
         text = f"Cancelled retry `{name}`, because its conversation has ended."
-        if schedule.is_automatic:
-            text = "I will not continue your request, because its conversation has ended."
         await store.add_notice(connection, schedule, f"{name} ended", text, notify=True)

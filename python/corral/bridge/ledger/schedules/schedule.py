@@ -78,7 +78,6 @@ class Schedule:
     event_id: str | None = None
     retry_job: str | None = None  # it repeats this job, and `prompt` is only a label
     offline_job: str | None = None  # the run with which its agent's outage was reported
-    is_automatic: bool = False  # a retry that nobody has asked for; see `continuations`
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Schedule":

@@ -2,7 +2,7 @@
 CREATE TABLE bridge_delegations (
     -- Identity
     seq                bigint      GENERATED ALWAYS AS IDENTITY UNIQUE,  -- the order of admission
-    job_id             text        PRIMARY KEY,  -- derived from event_id and ghost
+    job_id             text        PRIMARY KEY,  -- derived from event_id and ghost, or from failed_job
     transaction_id     bigint      REFERENCES bridge_appservice_transactions (id),
     event_id           text        NOT NULL,  -- without a leading "$", it is no Matrix event
     ghost              text        NOT NULL,
@@ -23,6 +23,7 @@ CREATE TABLE bridge_delegations (
     kind               text,  -- request, prefixed or command; NULL if an older bridge wrote the row
     commands           text[]      NOT NULL DEFAULT '{}',  -- their names, in the message's order
     is_command         boolean     NOT NULL DEFAULT false,  -- it asks for no work
+    only_shows         boolean     NOT NULL DEFAULT false,  -- its commands choose nothing
 
     -- How it is handled
     expires            boolean     NOT NULL DEFAULT true,  -- message_age_max_s applies
@@ -135,17 +136,20 @@ CREATE TABLE bridge_delegations (
     retry_events       text[],  -- the messages that this one repeats
     repeats_work       boolean     NOT NULL DEFAULT false,  -- an earlier job may have reached the agent
 
-    -- Automatic continuation
-    continue_at        timestamptz,  -- when its notice says that it will be repeated
-    continuations      integer     NOT NULL DEFAULT 0,  -- of its request so far
-    start_by_ms        bigint,  -- only of a continuation: the Unix time at which it expires
+    -- Automatic retries; see sql/automatic_retries.sql
+    continue_at        timestamptz,  -- of a failed job: when it is to be retried
+    failed_job         text,  -- of a retry: that failed job
+    retry_at           timestamptz,  -- when it is due; NULL once it has joined the queue
+    start_by_ms        bigint,  -- the Unix time at which it expires; 0 while it waits
+    request_seq        bigint,  -- of the job that a person or the agent started
+    continuations      integer     NOT NULL DEFAULT 0,  -- automatic retries since then
+    retry_history      text[]      NOT NULL DEFAULT '{}',  -- their causes: `retry_policy.Event`
 
     -- An operator's review of an `ambiguous` or `dead` job
     resolved_at        timestamptz,
     resolved_by        text,
     resolved_note      text,
 
-    UNIQUE (event_id, ghost),
     CHECK ((terminal_at IS NOT NULL) = (state IN ('delivered', 'denied', 'ambiguous', 'dead'))),
     CHECK ((lease_owner IS NULL) = (lease_expires_at IS NULL)),
     CHECK (terminal_at IS NULL OR lease_owner IS NULL),
@@ -162,6 +166,10 @@ CREATE TABLE bridge_delegations (
     CHECK (notice_pending IS NULL OR terminal_at IS NOT NULL),
     CHECK (resolved_at IS NULL OR state IN ('ambiguous', 'dead'))
 ) WITH (fillfactor = 70);
+CREATE UNIQUE INDEX bridge_delegations_by_event
+    ON bridge_delegations (event_id, ghost, coalesce(failed_job, ''));
+CREATE UNIQUE INDEX bridge_delegations_automatic ON bridge_delegations (failed_job)
+    WHERE failed_job IS NOT NULL;
 CREATE INDEX bridge_delegations_open ON bridge_delegations (room_id, seq)
     WHERE terminal_at IS NULL;
 CREATE INDEX bridge_delegations_notices ON bridge_delegations (seq)

@@ -25,8 +25,9 @@ BEGIN
     END IF;
     RETURN NEW;
 END $$;
-CREATE TRIGGER bridge_guard_delegation BEFORE UPDATE ON bridge_delegations
-    FOR EACH ROW EXECUTE FUNCTION bridge_guard_delegation();
+CREATE TRIGGER bridge_guard_delegation BEFORE UPDATE ON bridge_delegations FOR EACH ROW
+    WHEN (OLD.retry_at IS NULL OR OLD.terminal_at IS NOT NULL)  -- a waiting retry has no place yet
+    EXECUTE FUNCTION bridge_guard_delegation();
 
 CREATE FUNCTION bridge_guard_control() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
@@ -54,10 +55,10 @@ END $$;
 
 -- Whether a job waits for an older one of its room. It does not if the older one is held, or is
 -- for another agent that is offline. Late output and the reply to a command that was answered
--- during a turn wait for no turn.
+-- during a turn wait for no turn. An automatic retry that waits is not in the queue.
 CREATE FUNCTION bridge_queues_behind(job bridge_delegations, older bridge_delegations)
 RETURNS boolean LANGUAGE sql STABLE AS $$
-    SELECT NOT older.held
+    SELECT NOT older.held AND older.retry_at IS NULL AND job.retry_at IS NULL
        AND job.steering IS DISTINCT FROM 'accepted'
        AND (job.origin <> 'late' OR job.after_job IS NOT DISTINCT FROM older.job_id
             OR (older.origin = 'late' AND older.state <> 'awaiting_input'))
@@ -215,7 +216,7 @@ CREATE TRIGGER bridge_count_usage
     BEFORE UPDATE OF state, never_left, cost, wait_cause ON bridge_delegations
     FOR EACH ROW WHEN (NEW.terminal_at IS NULL) EXECUTE FUNCTION bridge_count_usage();
 
--- Keeps bridge_failed_runs.
+-- Keeps bridge_failed_runs. A failure counts only once no automatic retry is planned for it.
 CREATE FUNCTION bridge_count_run() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF NEW.reason IN ('answered', 'nothing_to_report') THEN
@@ -231,5 +232,44 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
-CREATE TRIGGER bridge_count_run AFTER UPDATE OF reason ON bridge_delegations FOR EACH ROW
-    WHEN (OLD.reason IS NULL AND NEW.state = 'reply_pending') EXECUTE FUNCTION bridge_count_run();
+CREATE TRIGGER bridge_count_run AFTER UPDATE OF reason, continue_at ON bridge_delegations FOR EACH ROW
+    WHEN (NEW.continue_at IS NULL
+          AND (OLD.continue_at IS NOT NULL OR OLD.reason IS NULL AND NEW.state = 'reply_pending'))
+    EXECUTE FUNCTION bridge_count_run();
+
+-- When a job's request was made. An automatic retry is younger than that.
+CREATE FUNCTION bridge_requested_at(job bridge_delegations) RETURNS timestamptz
+LANGUAGE sql STABLE AS $$
+    SELECT coalesce((SELECT created_at FROM bridge_delegations WHERE seq = job.request_seq),
+                    job.created_at)
+$$;
+
+-- The events by which a person can name a job: for an automatic retry, also those of earlier attempts.
+CREATE FUNCTION bridge_job_events(job bridge_delegations) RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(
+        SELECT post
+          FROM bridge_delegations AS d,
+               unnest(ARRAY[d.event_id, d.primary_event_id, d.edit_event_id, d.notice_event_id,
+                            d.progress_event_id]) AS post
+         WHERE d.ghost = job.ghost AND post <> '' AND d.event_id = ANY (
+                   job.event_id || CASE WHEN job.failed_job IS NOT NULL THEN job.retry_events END))
+$$;
+
+-- Only an older bridge claims a waiting retry, and would run it at once. It gets a notice to post.
+CREATE FUNCTION bridge_refuse_waiting_retry() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.state := 'reply_pending';
+    NEW.intended := 'denied';
+    NEW.reason := 'task_rejected';
+    NEW.result := 'I will not continue your request, because Corral was rolled back. '
+                  'To repeat it anyway, reply to its notice with `!retry`.';
+    NEW.reply_pending_at := statement_timestamp();
+    NEW.is_command := true;
+    NEW.retry_at := NULL;
+    NEW.wait_cause := NULL;
+    NEW.waiting_since := NULL;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER bridge_refuse_waiting_retry BEFORE UPDATE OF lease_owner ON bridge_delegations
+    FOR EACH ROW WHEN (OLD.retry_at IS NOT NULL AND NEW.lease_owner IS NOT NULL)
+    EXECUTE FUNCTION bridge_refuse_waiting_retry();

@@ -19,7 +19,7 @@ CREATE TABLE bridge_schedules (
     prompt            text,  -- content: cleared when the schedule ends
     retry_job         text,  -- the job that `!retry at` repeats
     retry_with        text[],  -- that job's follow-ups
-    is_automatic      boolean     NOT NULL DEFAULT false,  -- the bridge has stored this retry by itself
+    is_automatic      boolean     NOT NULL DEFAULT false,  -- an automatic retry that release 0.7 has stored
 
     -- Timing
     rule              text        NOT NULL,  -- "once", "every DURATION" or "cron FIELDS"

@@ -11,7 +11,8 @@ CREATE TABLE bridge_usage (
     PRIMARY KEY (starts_at, ghost, payer, unprompted)
 ) WITH (fillfactor = 70);
 
--- Usage since an instant, not summed. An open job counts as a run already. Late output is no run.
+-- Usage since an instant, not summed. An open job counts as a run already, unless it is late output
+-- or a waiting retry.
 CREATE FUNCTION bridge_usage_since(since timestamptz)
 RETURNS TABLE (ghost text, payer text, unprompted boolean, runs bigint, run_time_s float8, cost float8)
 LANGUAGE sql STABLE AS $$
@@ -19,7 +20,8 @@ LANGUAGE sql STABLE AS $$
     UNION ALL
     SELECT ghost, bridge_payer(d), origin <> 'message', (origin <> 'late')::integer::bigint,
            bridge_running_s(d), 0::float8
-      FROM bridge_delegations AS d WHERE terminal_at IS NULL AND state <> 'reply_pending'
+      FROM bridge_delegations AS d
+     WHERE terminal_at IS NULL AND state <> 'reply_pending' AND retry_at IS NULL
 $$;
 
 -- An agent has a row while its latest run is a failure. The row outlives the jobs.

@@ -1,0 +1,85 @@
+"""Plan a failed job's automatic retry, word its notice, and store the retry when the job ends."""
+
+import asyncio
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final, NamedTuple
+
+from corral.bridge import ports
+from corral.bridge.chat import retry_policy
+from corral.bridge.chat.retry_policy import Event, GiveUp
+from corral.bridge.ledger import automatic_retries
+from corral.bridge.worker.context import JobRun
+from corral.core.chat.grammar import Kind
+from corral.core.times.recurrence import find_zone
+
+FORBIDDEN: Final = "I did not continue your request, because the operator has not allowed that."
+PROBE_S: Final = 300.0  # an agent tries an overloaded model for minutes before it fails
+
+
+class Retry(NamedTuple):
+    due_at: datetime
+    history: Sequence[str]
+    notice: str
+
+
+async def plan_retry(
+    run: JobRun, view: ports.TaskView, *, did_no_work: bool
+) -> Retry | GiveUp | None:
+    """Return None if no retry is to be expected after such a failure."""
+    job = run.job
+    failure = view.failure
+    is_own_request = job.may_be_retried and job.summary.kind is not Kind.COMMAND
+    if failure is None or not is_own_request or job.held:
+        return None
+    events = retry_policy.list_events(view.notice, failure)
+    if not events or not is_allowed(run, await run.agents.card(job.ghost)):
+        return None
+    if not did_no_work and retry_policy.has_slash_command(job.prompt or ""):
+        return GiveUp(retry_policy.SLASH_COMMAND)
+    cause = events[-1]
+    age, obstacle = await run.lease.read_with(
+        partial(automatic_retries.read_prospects, job.job_id, cause)
+    )
+    if obstacle:
+        return GiveUp(obstacle)
+    earlier = job.retry_history or [cause] * job.continuations  # release 0.7 only counts
+    history = [*earlier, *events]
+    due_at = retry_policy.choose_time(history, failure, age, datetime.now(UTC))
+    if isinstance(due_at, GiveUp):
+        return due_at
+    return Retry(due_at, history, f"{await _describe_wait(run, cause, due_at)}; `!stop` cancels.")
+
+
+def is_allowed(run: JobRun, card: ports.CardResult) -> bool:
+    """Only Corral's gateway has the chat extension. Without a card, the retry checks it later."""
+    policy = run.agent_policy
+    is_foreign = isinstance(card, ports.Card) and not card.chat
+    return policy is not None and policy.automatic_retries and not is_foreign
+
+
+async def _describe_wait(run: JobRun, cause: Event, due_at: datetime) -> str:
+    if cause is Event.KILL:
+        seconds = retry_policy.AFTER_KILL.total_seconds()
+        return f"I was interrupted. I will continue in {seconds:.0f} seconds"
+    if cause is Event.OUTAGE:
+        return "The model is unavailable. I will keep trying"
+    name = (await run.read_schedule_limits()).time_zone
+    zone = await asyncio.to_thread(find_zone, name)
+    return f"Usage limit reached. I will continue at {due_at.astimezone(zone):%H:%M} {name}"
+
+
+async def is_probing(run: JobRun) -> bool:
+    """Whether the job may only find that an outage goes on, and so must not claim work yet."""
+    follows_outage = Event.OUTAGE in run.job.retry_history[-1:]
+    return follows_outage and await run.lease.read_age_s() < PROBE_S
+
+
+async def finish_job(run: JobRun) -> None:
+    """End the job, together with storing the retry that was planned for it."""
+    job = run.job
+    if job.continue_at is None:
+        await run.lease.finish()
+    else:
+        await run.lease.finish(also=partial(automatic_retries.store, job.job_id, job.continue_at))

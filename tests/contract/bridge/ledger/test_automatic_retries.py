@@ -1,0 +1,376 @@
+"""A failed request waits as an open job, and runs again only if nothing has happened since."""
+
+import asyncio
+import random
+import time
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.ledger import admin, explanations, listing
+from corral.bridge.ledger.worker_lock import SQL as WORK
+from corral.bridge.scheduler import loop
+from corral.core.clock import wall_ms
+from corral.core.diagnosis.listing import Query
+from corral.core.wire.status_facts import Failure
+from tests.contract.bridge.ledger.chat import DIRECT, edit
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+from tests.contract.bridge.ledger.test_timed_retries import DUE as SCHEDULES_DUE
+from tests.unit.bridge.sample_events import in_thread, reply
+
+pytestmark = pytest.mark.suite("ci")
+quick = pytest.mark.suite("quick")
+HOUR_MS = 3_600_000
+WAITING = "SELECT count(*) FROM bridge_delegations WHERE wait_cause = 'automatic_retry'"
+DUE = "UPDATE bridge_delegations SET retry_at = now() WHERE wait_cause = 'automatic_retry'"
+IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
+NOTICE = "SELECT primary_event_id FROM bridge_delegations WHERE event_id = $1 ORDER BY seq"
+DONE = "Finished: ran `make`. There may be more."
+CROSS = "\N{CROSS MARK}"
+
+
+def script_failures(agent):
+    """Let "fail A,B" fail with the facts A, and from then on with B. Also: `ok` and `ask`."""
+    now_ms = int(time.time() * 1000)
+    limit = Failure(resets_at_ms=now_ms + HOUR_MS, safe_stop_ms=now_ms)
+    facts = {
+        "kill": ("interrupted", Failure(DONE, safe_stop_ms=now_ms)),
+        "crash": ("exit_nonzero", Failure(DONE, safe_stop_ms=now_ms)),
+        "limit": ("agent_error", limit),
+        "progress": ("agent_error", replace(limit, actions=DONE, made_progress=True)),
+        "outage": ("agent_error", Failure(safe_stop_ms=now_ms, is_outage=True)),
+        "inside": ("interrupted", Failure(DONE)),
+        "old": ("interrupted", Failure(DONE, safe_stop_ms=now_ms - 2 * HOUR_MS)),
+        "weekly": ("agent_error", replace(limit, resets_at_ms=now_ms + 7 * HOUR_MS)),
+        "unset": ("agent_error", replace(limit, safe_stop_ms=0)),
+        "error": ("agent_error", Failure(safe_stop_ms=now_ms)),
+        "timeout": ("timeout", Failure(DONE, safe_stop_ms=now_ms)),
+    }
+    send = agent.send
+    scripts = {}
+
+    async def fail(submission):
+        line = submission.text.partition("fail ")[2].partition("\n")[0]
+        if not line:
+            return await send(submission)
+        names = scripts.setdefault(line, line.split()[0].split(","))
+        name = names.pop(0) if names[1:] else names[0]
+        text = {"ok": "reply all done", "ask": "ask x"}.get(name, "fail x")
+        response = await send(replace(submission, text=text))
+        agent.sends[-1] = submission
+        if name not in facts:
+            return response
+        notice, failure = facts[name]
+        return ports.Task(replace(response.view, notice=notice, text="It failed.", failure=failure))
+
+    agent.send = fail
+
+
+@pytest.fixture(autouse=True)
+def gateway(chat, monkeypatch):
+    monkeypatch.setattr(loop, "INTERVAL_S", 0.05)
+    chat.agent.card_answer = ports.Card("agent", "1.0", chat=True, has_commands=True)
+    script_failures(chat.agent)
+
+
+async def fail(chat, text):
+    request = await chat.write(text, room=DIRECT)
+    await chat.outcome(request)
+    return request
+
+
+async def make_due(chat):
+    """Let the time pass, and wait until the first retry has ended."""
+    due = f"WITH due AS ({DUE} RETURNING *) SELECT job_id FROM due ORDER BY request_seq"
+    await chat.wait_for_row(f"{IDLE} WHERE job_id = $1", await chat.wait_for_row(due))
+
+
+async def count_faults(chat):
+    """Count the requests that need attention, and the failed runs towards an alert."""
+    found = await listing.list_requests(chat.ledger, Query(wall_ms(), attention=True))
+    runs = await chat.ledger.fetchval("SELECT coalesce(sum(failures), 0) FROM bridge_failed_runs")
+    return found["ledgers"][listing.LEDGER]["total"], runs
+
+
+def list_posts(chat):
+    return [post["content"]["body"] for post in chat.find_posts("body", DIRECT)]
+
+
+@quick
+async def test_a_killed_request_is_retried_twice_even_across_restarts(chat):
+    await chat.start()
+    await fail(chat, "fail kill secret")
+    stored = await chat.ledger.fetchval("SELECT array_agg(d)::text FROM bridge_delegations AS d")
+    assert "secret" not in stored
+    await make_due(chat)
+    await chat.start()
+    await make_due(chat)
+    assert chat.prompts == ["fail kill secret"] * 3
+    *announced, last = list_posts(chat)
+    assert announced == ["I was interrupted. I will continue in 30 seconds; `!stop` cancels."] * 2
+    assert all(words in last for words in (DONE, "interrupted three times", "!retry"))
+    assert await count_faults(chat) == (1, 1)
+
+
+@quick
+async def test_a_night_of_failures_has_three_short_notices_and_no_fault(chat):
+    await chat.start()
+    await fail(chat, "fail limit,outage,outage,kill,ok")
+    for _ in range(4):
+        assert await count_faults(chat) == (0, 0)
+        await make_due(chat)
+    *notices, answer = list_posts(chat)
+    assert (len(notices), answer) == (3, "all done")
+    assert len(" ".join(notices).split()) < 40
+    assert await count_faults(chat) == (0, 0)
+
+
+async def test_an_outage_is_tried_four_more_times(chat):
+    await chat.start()
+    await fail(chat, "fail outage")
+    left = "SELECT retry_at - created_at FROM bridge_delegations WHERE terminal_at IS NULL"
+    for minutes in (2, 10, 30, 60):
+        assert round((await chat.ledger.fetchval(left)).total_seconds() / 60) == minutes
+        await make_due(chat)
+    _, last = list_posts(chat)
+    assert "unavailable five times" in last
+
+
+@pytest.mark.parametrize(("last", "why"), [("limit", "without progress"), ("progress", "24 hours")])
+async def test_progress_renews_the_count_for_a_day(chat, last, why):
+    await chat.start()
+    await fail(chat, f"fail progress,progress,progress,{last}")
+    for _ in range(3):
+        await make_due(chat)
+    if last == "progress":
+        await chat.ledger.execute(
+            "UPDATE bridge_delegations SET created_at = now() - interval '25h'"
+        )
+    await make_due(chat)
+    assert why in list_posts(chat)[-1]
+    assert await chat.ledger.fetchval(IDLE)
+
+
+@quick
+async def test_a_due_retry_does_not_run_after_a_restore(chat):
+    await chat.start()
+    await fail(chat, "fail kill x")
+    await chat.stop()
+    await chat.ledger.execute(DUE)
+    await chat.ledger.execute("UPDATE bridge_storage SET storage_id = 'the original'")
+    await chat.start()
+    await chat.wait_for_post("because I was restored from a backup", DIRECT)
+    assert chat.prompts == ["fail kill x"]
+    assert await count_faults(chat) == (1, 1)
+
+
+@quick
+async def test_no_other_failure_is_retried(chat):
+    await chat.start(room_rate_per_min=0)
+    for name in ("inside", "old", "weekly", "unset", "error", "timeout"):
+        await fail(chat, f"fail {name}")
+    for text in ("lost x", "/release fail kill", "!model x\n/release fail progress"):
+        await fail(chat, text)
+    await chat.start(scout={"automatic_retries": False})
+    await fail(chat, "fail kill forbidden")
+    chat.agent.card_answer = ports.Card("foreign", "1.0")
+    await chat.start()
+    await fail(chat, "fail kill foreign")
+    assert await chat.ledger.fetchval("SELECT count(failed_job) FROM bridge_delegations") == 0
+    assert not chat.find_posts("I will continue", DIRECT)
+
+
+@quick
+async def test_follow_ups_keep_their_order_and_can_be_edited_or_withdrawn(chat):
+    await chat.start()
+    texts = ["fail limit,kill,ok write", "fail limit tset", "fail limit drop", "!usage"]
+    events = []
+    for text in (*texts, "!model x\nfail limit,ok push"):
+        events.append(await chat.write(f"@scout {text}"))
+        await chat.outcome(events[-1])
+    await chat.write("* test", **edit(events[1], "@scout test"))
+    await chat.react(events[2], CROSS)
+    await make_due(chat)
+    await make_due(chat)
+    await chat.wait_for_row(IDLE)
+    turn = f"{texts[0]}\n\ntest"
+    assert chat.prompts[5:] == [turn, turn, "!model x\nfail limit,ok push"]
+    assert all(sent.chat.retry and sent.chat.start_by_ms for sent in chat.agent.sends[5:])
+    assert not chat.find_posts("not applied")
+
+
+async def delete(chat, request):
+    event = chat.server.add(DIRECT, ALICE, "m.room.redaction", {"redacts": request})
+    await chat.deliver(event | {"redacts": request})
+
+
+async def react(chat, request):
+    notice = await chat.ledger.fetchval(NOTICE, request)
+    relation = {"rel_type": "m.annotation", "event_id": notice, "key": CROSS}
+    await chat.deliver(chat.server.add(DIRECT, ALICE, "m.reaction", {"m.relates_to": relation}))
+
+
+async def oversleep(chat, _request):
+    await chat.ledger.execute(DUE.replace("now()", "now() - interval '61 min'"))
+
+
+async def roll_back(chat, _request):
+    """An older bridge's claim does not know `retry_at`."""
+    claim = WORK["claim"].replace(" AND retry_at IS NULL", "")
+    await chat.wait_for_row(
+        claim.replace("$2::interval", "$2::text::interval"), "old", "0", 1, 9, [], []
+    )
+
+
+@pytest.mark.parametrize(
+    ("event", "notice"),
+    [
+        pytest.param("stop", "Canceled by", marks=quick),
+        pytest.param("reply later", "a later request", marks=quick),
+        pytest.param(roll_back, "rolled back", marks=quick),
+        *((event, "Canceled by") for event in ("!cancel", delete, react)),
+        *((text, "has changed") for text in ("!new", "/clear", "!project a", "!handoff accept")),
+        ("!retry in 2h", "will run again"),
+        (oversleep, "an hour late"),
+    ],
+)
+async def test_what_cancels_a_retry(chat, event, notice):
+    await chat.start()
+    request = await fail(chat, "fail crash,ok")
+    assert await chat.ledger.fetchval(WAITING) == 1
+    await (event(chat, request) if callable(event) else chat.write(event, room=DIRECT))
+    await chat.wait_for_row(IDLE)
+    await chat.wait_for_post(notice, DIRECT)
+    assert chat.prompts.count("fail crash,ok") == 1
+    assert "stop" not in chat.prompts
+    if event is not delete:
+        assert await chat.ask("!retry", room=DIRECT, **reply(request)) == "answered"
+
+
+async def test_a_stop_counts_while_the_notice_is_posted(chat, monkeypatch):
+    is_stopped = asyncio.Event()
+    monkeypatch.setattr(
+        "corral.bridge.worker.own_turns.enforce_limits", lambda _: is_stopped.wait()
+    )
+    await chat.start()
+    await chat.write("fail limit", room=DIRECT)
+    await chat.wait_for_post("I will continue at", DIRECT)
+    await chat.write("!stop", room=DIRECT)
+    is_stopped.set()
+    await chat.wait_for_post("because it was stopped", DIRECT)
+    assert await chat.ledger.fetchval(IDLE)
+
+
+async def test_the_wait_is_shown_and_outlasts_a_schedule_and_commands_that_show(chat):
+    await chat.start()
+    request = await fail(chat, "fail limit,ask")
+    for text in ("!projects", "!handoff", "!status", "!schedule in 2h reply tick"):
+        await chat.ask(text, room=DIRECT)
+    await chat.wait_for_post("waiting for an automatic retry in 60 minutes", DIRECT)
+    job = await admin.read_job(chat.ledger, await admin.find_job(chat.ledger, request))
+    assert "an automatic retry is due at" in explanations.explain_job(job)[-1]
+    await chat.ledger.execute(SCHEDULES_DUE)
+    await chat.wait_for_row("SELECT terminal_at FROM bridge_delegations WHERE origin = 'schedule'")
+    await chat.ledger.execute(DUE)
+    await chat.wait_for_question()
+    await chat.write("yes", room=DIRECT)
+    await chat.wait_for_row(IDLE)
+    assert chat.prompts[-1] == "yes"
+
+
+async def test_a_request_that_already_waited_prevents_it(chat, monkeypatch):
+    send = chat.agent.send
+    has_waiting = asyncio.Event()
+
+    async def send_late(submission):
+        await has_waiting.wait()
+        return await send(submission)
+
+    monkeypatch.setattr(chat.agent, "send", send_late)
+    await chat.start()
+    await chat.write("fail kill x", room=DIRECT)
+    later = await chat.write("reply later", room=DIRECT)
+    has_waiting.set()
+    await chat.outcome(later)
+    assert await chat.ledger.fetchval("SELECT count(failed_job) FROM bridge_delegations") == 0
+    assert not chat.find_posts("I will continue", DIRECT)
+
+
+@pytest.mark.parametrize(
+    ("settings", "notice"),
+    [
+        ({"allowed_senders": [BOB]}, "no longer allowed"),
+        ({"scout": {"automatic_retries": False}}, "not allowed that"),
+        ({"agent_budget": {"runs": 1}}, "budget"),
+        ({"agent_budget": {"runs": 2}}, "all done"),
+    ],
+)
+async def test_access_and_budgets_are_checked_again(chat, settings, notice):
+    await chat.start()
+    await fail(chat, "fail kill,ok")
+    await chat.start(**settings)
+    await make_due(chat)
+    await chat.wait_for_post(notice, DIRECT)
+    assert len(chat.prompts) == 1 + (notice == "all done")
+
+
+async def test_a_failure_is_repeated_once_if_a_manual_retry_races_it(chat, seed):
+    rng = random.Random(seed)
+    await chat.start(room_rate_per_min=0)
+    for step in range(8):
+        request = await fail(chat, f"fail kill,ok {step}")
+        await chat.ledger.execute(DUE)
+        await asyncio.sleep(rng.random() * loop.INTERVAL_S)
+        await chat.ask("!retry", room=DIRECT, **reply(request))
+        await chat.wait_for_row(IDLE)
+        assert chat.prompts.count(f"fail kill,ok {step}") == 2
+
+
+@pytest.mark.parametrize("number", [pytest.param(0, marks=quick), 1, 2, 3])
+async def test_a_stop_affects_only_what_it_names_and_the_rest_runs_in_order(chat, seed, number):
+    rng = random.Random(f"{seed} {number}")
+    chat.server.set_member(ROOM, "@smith:example.org")
+    agents = {name: {"url": chat.url, "context": "thread"} for name in ("scout", "smith")}
+    await chat.start(agents=agents, room_rate_per_min=0)
+    threads = [await chat.write(f"topic {name}") for name in "ab"]
+
+    def choose_place():
+        return rng.choice([*agents]), rng.choice(threads), rng.choice([ALICE, BOB])
+
+    waiting = {}  # the place of each request, by its event
+    lines = {}
+    for step in range(10):
+        agent, thread, person = place = choose_place()
+        line = f"fail limit,{rng.choice(['ok', 'outage,ok', 'kill,ok'])} {step}"
+        event = await chat.write(f"@{agent} !model x\n{line}", person, **in_thread(thread))
+        await chat.outcome(event)
+        waiting[event] = place
+        lines[event] = line
+
+    for form in rng.sample(["mention", "thread", "reply"], 3):
+        agent, thread, person = place = choose_place()
+        word = rng.choice(["stop", "!stop"]) if place in waiting.values() else "!stop"
+        if form == "mention":  # the oldest, with its follow-ups
+            await chat.write(f"@{agent} {word}", person)
+            place = next((one for one in waiting.values() if one[::2] == (agent, person)), None)
+        elif form == "thread":
+            await chat.write(f"@{agent} {word}", person, **in_thread(thread))
+        stopped = [event for event in waiting if waiting[event] == place]
+        if form == "reply" and waiting:
+            target = rng.choice([*waiting])
+            await chat.write("!stop", person, **reply(await chat.ledger.fetchval(NOTICE, target)))
+            own = [event for event in waiting if waiting[event] == (*waiting[target][:2], person)]
+            stopped = own if own[:1] == [target] else {target} & {*own}
+        waiting = {event: place for event, place in waiting.items() if event not in stopped}
+        rows = await chat.ledger.fetch(WAITING.replace("count(*)", "event_id"))
+        assert {row["event_id"] for row in rows} == {*waiting}
+
+    chat.agent.sends.clear()
+    await chat.wait_for_row(f"WITH due AS ({DUE} AND retry_at > now()) {IDLE}")
+    ran = [prompt.splitlines()[1] for prompt in chat.prompts]
+    expected = [event for event in waiting for _ in range(lines[event].count(","))]
+    assert sorted(ran) == sorted(lines[event] for event in expected)
+    for conversation in {place[:2] for place in waiting.values()}:
+        own = [lines[event] for event in expected if waiting[event][:2] == conversation]
+        assert [line for line in ran if line in own] == own
