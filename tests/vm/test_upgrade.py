@@ -155,18 +155,12 @@ class Guest:
         """Send no probe, because a later request cancels it."""
         reset = self.run("date -u -d '2 hours' +%I:%M%p").strip()
         self.use_phone(f"--no-wait smith error You hit your session limit, resets {reset} (UTC)")
-        stored = "SELECT 1 FROM bridge_schedules WHERE is_automatic"
+        stored = "SELECT 1 FROM bridge_delegations WHERE retry_at IS NOT NULL"
         wait.until(lambda: self.query(stored), WAIT_S, "the continuation")
 
-    def finish_continuation(self, release):
-        """The request fails again. Release 0.6 then leaves the retry to its sender."""
-        assert self.query(timed_retry.MAKE_DUE) == "UPDATE 1\n"
-        if release in list_since("0.7"):
-            second = "SELECT 1 FROM bridge_delegations WHERE continuations = 1 AND retryable"
-            wait.until(lambda: self.query(second), WAIT_S, "the continuation")
-            return
-        wait.until(lambda: "send `!retry at" in self.read_smith(), WAIT_S, "the continuation")
-        assert self.read_smith().count("I will continue on") == 1
+    def finish_continuation(self):
+        wait.until(lambda: "Corral was rolled back" in self.read_smith(), WAIT_S, "the notice")
+        assert self.read_smith().count("I will continue at") == 1
 
     def deliver(self, text):
         headers = f"-H 'Authorization: Bearer the-token-of-the-builds' -H 'Idempotency-Key: {text}'"
@@ -256,7 +250,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
 
         guest.roll_back(release)
         if has_open_work:
-            guest.finish_continuation(release)
+            guest.finish_continuation()
         assert guest.count_posts(*words) == [1] * len(words)
         if has_retries:
             posts = guest.ask_smith(unpushed_work.SHOW)

@@ -12,6 +12,7 @@ import pytest
 
 from corral.cowboy.runner.handoff.commands import NO_OFFER
 from corral.local.servers import wait
+from tests.contract.bridge.ledger.test_automatic_retries import DUE as RETRY_DUE
 from tests.contract.bridge.ledger.test_timed_retries import DUE
 from tests.contract.compat.releases import list_since
 from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
@@ -21,9 +22,6 @@ from tests.harness.bridge.homeserver import ready_to_start
 from tests.unit.cowboy.runner.turns.conftest import STUB
 
 __all__ = ["shell"]  # a fixture
-
-# The rooms whose requests fail at a usage limit, and how often each has run in the end.
-RUNS = {"due-in-0.6": 2, "stopped": 1, "overtaken": 1, "due-later": 2}
 
 
 class Service:
@@ -86,8 +84,8 @@ class Service:
     def count_runs(self, name):
         return len((self.work / name).read_text().split())
 
-    async def continue_now(self, name):
-        statement = f"{DUE} AND room_id = $1 RETURNING true"
+    async def continue_now(self, name, make_due):
+        statement = f"{make_due} AND room_id = $1 RETURNING true"
         assert await self.query(statement, self.chats[name].room)
         await wait.until_true(lambda: self.count_runs(name) == 2, WAIT_S, "the continuation")
         await self.wait_for_open_jobs(0)
@@ -132,12 +130,12 @@ async def finish_question(service, name):
     decisions.unlink()
 
 
-async def leave_continuations(service, names=RUNS):
+async def leave_continuations(service, names):
     reset = datetime.now(UTC) + timedelta(hours=2)
     for name in names:
         chat = await service.open_chat(name)
         limit = f"error You hit your session limit, resets {reset:%I:%M%p} (UTC)"
-        await ask(chat, f"sh echo ran >>{name}\n{limit}", "I will continue on")
+        await ask(chat, f"sh echo ran >>{name}\n{limit}", "I will continue")
 
 
 async def leave_work_of_the_release(service):
@@ -164,13 +162,13 @@ async def finish_work_of_the_release(service):
 
 
 async def leave_current_work(service):
-    await leave_continuations(service)
+    await leave_continuations(service, ["waiting"])
     await service.open_terminal("finch")
     desk = service.chats["desk"]
     await desk.say("!mode default\nshow mode")
     await desk.say("show history")
     await leave_question(service, "rolled back")
-    await service.wait_for_open_jobs(4)
+    await service.wait_for_open_jobs(5)
 
 
 async def finish_current_work(service):
@@ -180,11 +178,7 @@ async def finish_current_work(service):
     await service.close_terminal("The conversation is back in its chat")
     # The manual warns of this: 0.6 gives the agent a setting that has a request below it as text.
     await chats["desk"].sees("finch\n!mode default\nshow history")
-
-    # To 0.6, a continuation is a timed retry.
-    await ask(chats["stopped"], "!stop", "Cancelled retry")
-    await ask(chats["overtaken"], "show mode", "acceptEdits")
-    await service.continue_now("due-in-0.6")
+    await chats["waiting"].sees("because Corral was rolled back")
 
 
 @pytest.mark.timeout(900)
@@ -213,10 +207,8 @@ async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(r
         upgrade(shell)
         service.install(directory, "--auto-continue", "--save")
         with run_unit(shell):
-            await service.chats["overtaken"].sees("because a later request has followed it")
-            await service.continue_now("due-later")
             service.check_health()
-        assert {name: service.count_runs(name) for name in RUNS} == RUNS
+        assert service.count_runs("waiting") == 1
 
         roll_back(shell, release)
         refused = service.user.run("service", "install", directory, status=78)
@@ -242,14 +234,21 @@ async def test_waiting_retries_cross_both_ways(release, shell):
         upgrade(shell)
         service.install(directory)
         with run_unit(shell):
-            await ask(service.chats["stopped"], "!stop", "I will not continue")
-            await service.continue_now("automatic")
-            await service.continue_now("timed")
-            await leave_continuations(service, ["rolled-back"])
+            await ask(service.chats["stopped"], "!stop", "Canceled by")
+            await service.continue_now("automatic", RETRY_DUE)
+            await service.continue_now("timed", DUE)
+            await leave_continuations(service, ["rolled-back", "cancelled"])
+            await ask(service.chats["cancelled"], "!stop", "Canceled by")
 
         roll_back(shell, release)
         service.install(directory)
         with run_unit(shell):
-            await service.continue_now("rolled-back")
+            await service.chats["rolled-back"].sees("because Corral was rolled back")
+            await service.wait_for_open_jobs(0)
+            assert service.count_runs("rolled-back") == 1
+            await service.chats["rolled-back"].say("!retry")
+            await wait.until_true(
+                lambda: service.count_runs("rolled-back") == 2, WAIT_S, "the retry"
+            )
         runs = {name: service.count_runs(name) for name in service.chats}
-        assert runs == {"automatic": 2, "stopped": 1, "timed": 2, "rolled-back": 2}
+        assert runs == {"automatic": 2, "stopped": 1, "timed": 2, "rolled-back": 2, "cancelled": 1}

@@ -66,10 +66,7 @@ async def check_health(database: Connection, settings: BridgeSettings) -> list[F
 async def find_faults(database: Connection, settings: BridgeSettings) -> list[Finding]:
     """Return failing agents, stuck and held requests, and nearly full disks."""
     failed = await database.fetch(SQL["failed_runs"], list(settings.agents))
-    findings = [
-        health.check_runs(f"agent {row['ghost']}", row["failures"], _explain(row), row["job_id"])
-        for row in failed
-    ]
+    findings = [_check_runs(row) for row in failed]
     if await database.fetchval(SQL["has_open_jobs"]):  # spares an idle database
         statement = "\n".join((listing.SQL["matching"], SQL["stuck"]))
         for state in (State.STUCK, State.HELD):
@@ -77,6 +74,15 @@ async def find_faults(database: Connection, settings: BridgeSettings) -> list[Fi
             findings += [_describe_stuck(row) for row in rows]
     findings += [await asyncio.to_thread(_check_disk, path) for path in settings.watched_disks]
     return [finding for finding in findings if finding]
+
+
+def _check_runs(row: Mapping[str, Any]) -> Finding | None:
+    subject = f"agent {row['ghost']}"
+    if not row["has_given_up"]:
+        return health.check_runs(subject, row["failures"], _explain(row), row["job_id"])
+    text = f"a request has failed, and is no longer retried automatically: {_explain(row)}"
+    hint = f"fix the cause, and send !retry; for details, run: corral trace {row['job_id']}"
+    return fault(subject, "agent_failing", text, hint)
 
 
 def _check_disk(path: str) -> Finding | None:

@@ -96,7 +96,7 @@ def choose_request(facts: Facts, recipient: Recipient) -> Link | None:
     """
     message = facts.message
     requests = facts.open_requests
-    if recipient.is_named:
+    if recipient.is_named and all(link.request != message.reply_to for link in requests):
         requests = [link for link in requests if link.ghost == recipient.ghost]
     if root := message.thread_root:
         requests = [link for link in requests if root in (link.event_id, *link.events)]

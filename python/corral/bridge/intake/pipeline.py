@@ -220,7 +220,7 @@ def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
         position=message.position,
         otherwise=RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, command),
         ghost=recipient.ghost,
-        only_ghost=recipient.is_named,
+        only_ghost=recipient.is_named and stop.target.ghost == recipient.ghost,
         whole_turn=stop.target.request != message.reply_to,
         withdraws=True,
     )

@@ -1,7 +1,10 @@
 -- The faults that `status`, `doctor` and the alerts share.
 
 -- name: failed_runs
-SELECT * FROM bridge_failed_runs WHERE ghost = ANY ($1::text[]) ORDER BY ghost;
+-- An ambiguous or dead job is a fault of its own.
+SELECT f.*, (d.retry_history <> '{}' AND d.state IN ('delivered', 'denied')) IS TRUE AS has_given_up
+  FROM bridge_failed_runs AS f LEFT JOIN bridge_delegations AS d USING (job_id)
+ WHERE f.ghost = ANY ($1::text[]) ORDER BY f.ghost;
 
 -- name: has_open_jobs
 SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL);

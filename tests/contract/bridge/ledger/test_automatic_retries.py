@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
+from corral.bridge.diagnosis import faults
 from corral.bridge.ledger import admin, explanations, listing
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.bridge.scheduler import loop
@@ -87,10 +88,12 @@ async def make_due(chat):
 
 
 async def count_faults(chat):
-    """Count the requests that need attention, and the failed runs towards an alert."""
+    """Count the requests that need attention, and the alerts."""
     found = await listing.list_requests(chat.ledger, Query(wall_ms(), attention=True))
-    runs = await chat.ledger.fetchval("SELECT coalesce(sum(failures), 0) FROM bridge_failed_runs")
-    return found["ledgers"][listing.LEDGER]["total"], runs
+    async with chat.ledger.connection() as database:
+        alerts = await faults.find_faults(database, chat.bridge.settings)
+        alerts += await faults.check_unresolved(database)
+    return found["ledgers"][listing.LEDGER]["total"], len(alerts)
 
 
 def list_posts(chat):
@@ -135,6 +138,7 @@ async def test_an_outage_is_tried_four_more_times(chat):
         await make_due(chat)
     _, last = list_posts(chat)
     assert "unavailable five times" in last
+    assert await count_faults(chat) == (1, 1)
 
 
 @pytest.mark.parametrize(("last", "why"), [("limit", "without progress"), ("progress", "24 hours")])
@@ -246,6 +250,21 @@ async def test_what_cancels_a_retry(chat, event, notice):
     assert "stop" not in chat.prompts
     if event is not delete:
         assert await chat.ask("!retry", room=DIRECT, **reply(request)) == "answered"
+
+
+async def test_a_retry_that_release_0_7_has_stored_runs(chat):
+    await chat.start()
+    for text in ("fail limit,ok a", "fail limit b"):
+        await fail(chat, text)
+    await chat.write("!retry in 2h", room=DIRECT)  # it stored such a schedule, and marked it
+    await chat.stop()
+    await chat.ledger.execute("DELETE FROM bridge_delegations WHERE failed_job IS NOT NULL")
+    await chat.ledger.execute("UPDATE bridge_delegations SET retry_history = DEFAULT")
+    await chat.ledger.execute("UPDATE bridge_schedules SET is_automatic = true")
+    await chat.start()
+    assert await chat.ledger.fetchval(WAITING) == 2
+    await make_due(chat)
+    assert chat.prompts[2:] == ["fail limit,ok a\n\nfail limit b"]
 
 
 async def test_a_stop_counts_while_the_notice_is_posted(chat, monkeypatch):
