@@ -52,8 +52,11 @@ async def make_due(chain):
 async def test_a_failure_has_one_continuation_whatever_is_killed(chain, room, seed, number):
     rng = random.Random(f"{seed} {number}")
     gate = chain.base / uuid.uuid4().hex
-    await room.ask(f"tool edit a\nsh until test -e {gate}; do sleep 0.1; done\nall done")
-    await until_true(lambda: list(chain.base.rglob("*.settled.txt")), PATIENCE_S, "the first call")
+    await room.ask(
+        f"tool edit a\nsh touch {gate}-0; until test -e {gate}; do sleep 0.1; done\nall done"
+    )
+    await until_true(gate.with_name(f"{gate.name}-0").exists, PATIENCE_S, "the first call")
+    await until_true(lambda: list(chain.base.rglob("*.settled.txt")), PATIENCE_S, "its end")
     await chain.arm(BRIDGE, f"{BEFORE_DUE[number]}:1")
     victims = [RUNNER, *rng.sample([DAEMON, GATEWAY], rng.randrange(3))]
     for name in victims:
@@ -77,6 +80,31 @@ async def test_a_failure_has_one_continuation_whatever_is_killed(chain, room, se
     await until_async(lambda: query(chain, idle), PATIENCE_S, "every job to end")
     assert chain.count_inputs(gate.name) == 2
     assert len(room.posts("I will continue")) == 1
+
+
+async def test_the_operator_sees_the_wait_and_cannot_double_it_unwarned(chain, room):
+    asked = await room.ask("error 529 overloaded")
+    await room.sees("I will keep trying")
+    await until_async(lambda: query(chain, WAITING), PATIENCE_S, "the waiting retry")
+    trace = await chain.trace(asked)
+    assert "an automatic retry is due" in trace["gap"]
+    assert "sent again" not in str(trace)
+    assert (await chain.run("corral", "messages", "--attention"))["total"] == 0
+
+    [turn] = [hop["id"] for hop in trace["hops"] if hop["kind"] == "turn"]
+    assert "may retry it" in str(await chain.run("cowboy", "explain", "scout", turn))
+    resubmit = (
+        "cowboy",
+        "resubmit",
+        "scout",
+        turn,
+        "--reconciled=none",
+        "--content=error 529 overloaded",
+    )
+    assert "--not-retried" in str(await chain.run(*resubmit, status=64))
+    await chain.run(*trace["next"].split()[-3:])
+    await room.sees("Canceled by the operator")
+    await chain.run(*resubmit, "--not-retried")
 
 
 async def test_an_agent_that_always_crashes_stops_after_two_continuations(chain, room):

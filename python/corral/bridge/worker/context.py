@@ -22,7 +22,7 @@ from corral.bridge.ledger.schedules.runs import read_time_zone
 from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
 from corral.bridge.worker.chats import describe_chat
 from corral.bridge.worker.homeserver import Homeserver
-from corral.core.chat.commands import AgentKind
+from corral.core.chat.commands import MODE, AgentKind
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.chats import Chat
 
@@ -220,6 +220,8 @@ class JobRun:
         """Read the asker's time zone, schedules and chat, if the agent's card asks for them."""
         if card.chat:
             self.chat = await describe_chat(self.job, self.homeserver, lineage)
+            if self.job.retry_of and MODE in self.job.summary.commands:
+                self.chat = replace(self.chat, mode_changed=await self.lease.is_mode_changed())
             if card.agent_kind is AgentKind.CHAT:
                 self.chat = replace(self.chat, time_zone=await self._read_time_zone(self.chat))
         if card.schedule_context:

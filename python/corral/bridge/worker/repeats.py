@@ -5,14 +5,25 @@ Whether `/clear` is a command depends on the agent's card, which intake may not 
 
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ports import Card
-from corral.core.chat.commands import CLEAR
+from corral.core.chat.commands import CLEAR, MODE
 from corral.core.chat.grammar import Kind, parse_message
+from corral.core.wire.chats import Chat
 
 
-def choose_prompt(job: Job, card: Card) -> str | None:
-    """A second `/clear` would discard what the first attempt at its request has done."""
-    clears_again = job.repeats_work and card.agent_kind in CLEAR.agents
-    if not clears_again or job.summary.kind is not Kind.PREFIXED:
+def choose_prompt(job: Job, card: Card, chat: Chat | None) -> str | None:
+    dropped = []
+    # A second `/clear` would discard what the first attempt at its request has done.
+    if job.repeats_work and card.agent_kind in CLEAR.agents:
+        dropped.append(CLEAR)
+    # Release 0.7 has neither background work nor `mode_changed`, and would loosen the mode.
+    if (
+        chat
+        and chat.mode_changed
+        and card.agent_kind in MODE.agents
+        and not card.has_background_work
+    ):
+        dropped.append(MODE)
+    if not dropped or job.summary.kind is not Kind.PREFIXED:
         return job.prompt
     parsed = parse_message(job.prompt or "", is_for_agent=True)
-    return parsed.format_without(lambda command: command is CLEAR)
+    return parsed.format_without(lambda command: command in dropped)

@@ -187,7 +187,7 @@ async def _fetch_card(run: JobRun, waited_s: float) -> ports.Card | None:
 async def _send_message(run: JobRun, card: ports.Card) -> ports.SendResult:
     audit.log_call(run.job, "message", run.job.message_id)
     submission = run.build_submission(
-        run.job.message_id, repeats.choose_prompt(run.job, card), None
+        run.job.message_id, repeats.choose_prompt(run.job, card, run.chat), None
     )
     return await blocking.call_agent(run, submission)
 

@@ -204,6 +204,18 @@ async def test_follow_ups_keep_their_order_and_can_be_edited_or_withdrawn(chat):
     assert not chat.find_posts("not applied")
 
 
+@quick
+async def test_a_retry_yields_to_a_later_mode(chat):
+    chat.agent.card_answer = replace(chat.agent.card_answer, approval_timeout_s=60)
+    await chat.start()
+    await fail(chat, "!mode auto\nfail limit")
+    for command, prompt in (("!mode", "!mode auto\nfail limit"), ("!mode plan", "fail limit")):
+        await chat.ask(command, room=DIRECT)
+        await make_due(chat)
+        assert chat.prompts[-1] == prompt
+    assert chat.agent.sends[-1].chat.mode_changed
+
+
 async def delete(chat, request):
     event = chat.server.add(DIRECT, ALICE, "m.room.redaction", {"redacts": request})
     await chat.deliver(event | {"redacts": request})
