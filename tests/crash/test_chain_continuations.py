@@ -78,7 +78,7 @@ async def test_a_failure_has_one_continuation_whatever_is_killed(chain, room, se
     await room.final("all done")
     idle = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
     await until_async(lambda: query(chain, idle), PATIENCE_S, "every job to end")
-    assert chain.count_inputs(gate.name) == 2
+    assert chain.count_inputs(f"{gate.name}-0") == 2
     assert len(room.posts("I will continue")) == 1
 
 

@@ -56,10 +56,16 @@ async def adopt_schedules(connection: Connection) -> None:
         await store(failed_id, due_at, connection)
 
 
+async def list_waiting(connection: Connection) -> Sequence[Any]:
+    """Return the waiting retries in order, each with `is_due` and any `obstacle`."""
+    return await connection.fetch(_WAITING, _MOVING, NO_REQUESTS, LATE_MAX)
+
+
 async def drop_obsolete(connection: Connection) -> list[Any]:
-    """End the waiting retries that must not run. Return the others, locked and in order."""
+    """End the waiting retries that must not run, and return the others. Needs the intake lock."""
+    await connection.execute(SQL["lock_waiting"])
     waiting = []
-    for row in await connection.fetch(_WAITING, _MOVING, NO_REQUESTS, LATE_MAX):
+    for row in await list_waiting(connection):
         obstacle = row["obstacle"]
         if obstacle is None:
             waiting.append(row)

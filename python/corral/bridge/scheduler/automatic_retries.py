@@ -28,7 +28,10 @@ class AutomaticRetries:
     async def advance(self) -> None:
         async with self.ledger.connection() as connection, connection.transaction():
             await automatic_retries.adopt_schedules(connection)
-            waiting = await automatic_retries.drop_obsolete(connection)
+            waiting = await automatic_retries.list_waiting(connection)
+            if any(row["obstacle"] for row in waiting):
+                await unprompted.lock_intake(connection)
+                waiting = await automatic_retries.drop_obsolete(connection)
         turns = [_list_turn(waiting[index:]) for index, row in enumerate(waiting) if row["is_due"]]
         starts = [periodic.run_and_log_errors(partial(self._start, turn)) for turn in turns]
         await asyncio.gather(*starts)

@@ -72,8 +72,10 @@ SELECT w.*, bridge_conversation_key(w) AS key, f.failed_early,
        ) AS ahead,
        LATERAL (SELECT (ahead.is_open OR o.is_undecided) IS NOT TRUE AS is_next) AS turn
  WHERE w.retry_at IS NOT NULL
- ORDER BY w.request_seq
-   FOR UPDATE OF w;
+ ORDER BY w.request_seq;
+
+-- name: lock_waiting
+SELECT FROM bridge_delegations WHERE terminal_at IS NULL AND retry_at IS NOT NULL FOR UPDATE;
 
 -- name: store
 -- Insert the job $2, with message id $3, to retry the job $1 at $4. $5: its messages.

@@ -24,7 +24,8 @@ pytestmark = pytest.mark.suite("ci")
 quick = pytest.mark.suite("quick")
 HOUR_MS = 3_600_000
 WAITING = "SELECT count(*) FROM bridge_delegations WHERE wait_cause = 'automatic_retry'"
-DUE = "UPDATE bridge_delegations SET retry_at = now() WHERE wait_cause = 'automatic_retry'"
+DUE = """UPDATE bridge_delegations SET retry_at = now()
+          WHERE (SELECT true FROM bridge_intake FOR UPDATE) AND wait_cause = 'automatic_retry'"""
 IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
 NOTICE = "SELECT primary_event_id FROM bridge_delegations WHERE event_id = $1 ORDER BY seq"
 DONE = "Finished: ran `make`. There may be more."
