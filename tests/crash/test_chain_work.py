@@ -242,8 +242,8 @@ async def test_a_turn_of_its_own_goes_on_after_a_limit(chain, chat, step):
     if step == "!new":
         await chat.command("!new")
     await chain.open_gate()
-    notice = (await chat.final("usage limit is reached"))["body"]
-    assert ("I will continue on" in notice) == (step != "!new")
+    notice = (await chat.final(" limit "))["body"]
+    assert ("I will continue at" in notice) == (step != "!new")
 
     if step == "!new":
         await chat.ask("!retry")

@@ -267,9 +267,8 @@ async def test_a_limit_in_a_turn_of_its_own_is_a_failure(chain, chat):
     await chat.sees("pursuing")
     with chain.lab.usage_limit(time.time() + 3600):
         (chain.lab.work / "suite.go").touch()
-        await chat.final("limit is reached")
+        await chat.final("I will continue at")
     assert not chat.posts("hit your")
-    assert chat.posts("I will continue on")
     await chat.ask("!retry")
     await until_true(lambda: chain.lab.prompts(GO_ON), PATIENCE_S, "the retry")
 

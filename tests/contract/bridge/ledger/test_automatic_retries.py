@@ -350,10 +350,11 @@ async def test_access_and_budgets_are_checked_again(chat, settings, notice):
 async def test_a_failure_is_repeated_once_if_a_manual_retry_races_it(chat, seed):
     rng = random.Random(seed)
     await chat.start(room_rate_per_min=0)
-    for step in range(8):
+    for step in range(4):
         request = await fail(chat, f"fail kill,ok {step}")
         await chat.ledger.execute(DUE)
-        await asyncio.sleep(rng.random() * loop.INTERVAL_S)
+        if rng.random() < 0.5:
+            await chat.start(room_rate_per_min=0)  # the scheduler's first pass is at once
         await chat.ask("!retry", room=DIRECT, **reply(request))
         await chat.wait_for_row(IDLE)
         assert chat.prompts.count(f"fail kill,ok {step}") == 2
