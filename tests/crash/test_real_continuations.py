@@ -1,29 +1,158 @@
-"""A task of a real adapter passes a usage limit and a kill, and nobody sends `!retry`."""
+"""A task of a real adapter passes usage limits, outages and kills, and nobody sends `!retry`."""
 
+import itertools
+import json
 import time
 
 import pytest
 
-from corral.local.servers.wait import until_true
+from corral.core.wire import status_facts
+from corral.cowboy.runner.restart_lock import announce_restart
+from corral.local.servers.wait import at, until_async, until_true
 from corral.local.stack.cowboy import RUNNER
+from tests.contract.agents import AGENT, AgentChannel, house_with, lines
 from tests.contract.bridge.ledger.test_timed_retries import ACTIVE
 from tests.crash.test_chain_acp import GHOST, Room
-from tests.crash.test_chain_continuations import make_due, query
+from tests.crash.test_chain_continuations import DUE, make_due, query
 from tests.crash.test_real_agents import PRESETS, share_channels
 from tests.crash.test_real_failures import lab
-from tests.harness.agents.lab import SUBSCRIPTION, find_acp_command
+from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
 
 __all__ = ["lab"]
 
+OUTAGE_S = 300
+ZONE = ":/usr/share/zoneinfo/Asia/Kolkata"
+
+
+def configure_runner(lab, agent, *variables, **settings):
+    command = lab.command("env", *SUBSCRIPTION, f"TZ={ZONE}", *variables, *find_acp_command(agent))
+    changes = {"command": command, "environment": {"TZ": ZONE}, "auto_continue": True}
+    return PRESETS[agent].runner.model_dump() | changes | settings
+
+
+def read_failure(entry):
+    return status_facts.decode(entry.fields[b"corral_facts"]).failure
+
+
+@pytest.fixture
+def patient_lab():
+    """Its agents repeat a failed request as often as they do by default."""
+    with AgentLab() as started:
+        yield started
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("agent", "status"), [("claude", 529), ("codex", 0)])
+async def test_a_task_passes_three_limits_and_a_five_minute_outage(patient_lab, agent, status):
+    lab = patient_lab
+    chain = ChainStack(configure_runner(lab, agent, permissions="allow"))
+    share_channels(chain.deployment, lab)
+    log = lab.root / "log"
+    gate = lab.root / "gate"
+    step = f"echo >> {log}; until rm {gate} 2>/dev/null; do sleep 0.2; done"
+
+    async def wait_for_step(count):
+        await until_true(lambda: len(lines(log)) == count, PATIENCE_S, f"step {count}")
+
+    async def skip_backoff():
+        await query(chain, DUE)
+        return len(lines(log)) == 5
+
+    async with chain, NioPerson(chain.person.url, "ann") as person:
+        room = Room(person, await person.room(GHOST))
+        await room.ask(f"RUN{{{{{step}}}}} ESCALATE THEN{{{{all done}}}}")
+        for count in (1, 2, 3):
+            await wait_for_step(count)
+            with lab.usage_limit(time.time() + count * 3_600):
+                gate.touch()
+                await person.until(lambda n=count: len(room.posts("Usage limit")) == n, "a notice")
+            await make_due(chain)
+
+        await wait_for_step(4)
+        with lab.outage(status):
+            gate.touch()
+            await at(time.monotonic() + OUTAGE_S)
+        await until_async(skip_backoff, PATIENCE_S, "the last step")
+        gate.touch()
+        await room.final("all done")
+        assert len(room.posts("I will keep trying")) == 1
+        assert not room.posts("!retry")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("agent", ["claude", "codex"])
+async def test_a_kill_or_restart_is_safe_only_while_no_call_runs(lab, agent):
+    async def interrupt(prompt, sign, end):
+        async def has_sign():
+            reports = await chat.entries(entry, "progress")
+            return any(
+                sign in one.content + one.fields.get(b"corral_activity", b"") for one in reports
+            )
+
+        entry = await chat.send(prompt, corral_report="1")
+        await until_async(has_sign, PATIENCE_S, "its progress")
+        await end(RUNNER)
+        await house.start(RUNNER)
+        return read_failure(await chat.reply(entry))
+
+    async def kill(name):
+        await house.slay(name)
+        await until_true(lambda: len(lab.processes()) == 1, PATIENCE_S, "only the model to be left")
+
+    async def restart(name):
+        with announce_restart([house.settings().runner_socket(AGENT).parent]):
+            await house.stop(name)
+
+    then_hold = "THEN{{done}} LINES2 HOLD{{never}}"
+    read = "RUN{{cat /etc/passwd}}"
+    if agent == "claude":
+        read = f'CALL{{{{Read {{"file_path": "{lab.work}/.git/HEAD"}} }}}}'
+    runner = configure_runner(lab, agent, working_directory=str(lab.work), permissions="allow")
+    async with house_with(runner, progress=True) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = AgentChannel(house)
+        failure = await interrupt(f"{read} {then_hold}", b"line 0", kill)
+        assert failure.safe_stop_ms
+        assert not failure.actions
+        for end in (restart, house.stop):
+            failure = await interrupt(f"RUN{{{{true}}}} {then_hold}", b"line 0", end)
+            assert bool(failure.safe_stop_ms) == (end is restart)
+        assert not (await interrupt("RUN{{tail -f /dev/null}}", b"null", restart)).safe_stop_ms
+        if agent == "claude":
+            call = json.dumps({"file_path": str(lab.work / "essay"), "content": "Many words"})
+            draft = f"CALL{{{{Write {call} }}}} DRAFT{{{{never}}}}"
+            for end in (kill, restart):
+                assert (await interrupt(draft, b"essay", end)).safe_stop_ms
+
+
+@pytest.mark.parametrize("agent", ["claude", "codex"])
+async def test_an_outage_in_a_turn_of_the_agents_own_may_be_retried(lab, agent):
+    async def find_failures():
+        entries = itertools.chain(*(await house.by_entry("a2a")).values())
+        return [one for one in entries if one.fields[b"outcome"] == b"agent_error"]
+
+    gate = lab.root / "gate"
+    job = {"command": f"until test -e {gate}; do sleep 0.2; done", "run_in_background": True}
+    prompts = {"claude": f"CALL{{{{Bash {json.dumps(job)} }}}}", "codex": "/goal Keep going"}
+    runner = configure_runner(lab, agent, "CLAUDE_CODE_MAX_RETRIES=0", permissions="allow")
+    async with house_with(runner, late_output=True) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        await AgentChannel(house).say(prompts[agent])
+        with lab.outage():
+            gate.touch()
+            [notice] = await until_async(find_failures, PATIENCE_S, "the late notice")
+        assert read_failure(notice).is_outage
+        assert read_failure(notice).safe_stop_ms
+
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("agent", ["claude", "codex"])
 async def test_a_task_finishes_after_a_limit_and_a_kill_between_commands(lab, agent):
-    command = lab.command("env", *SUBSCRIPTION, "TZ=UTC", *find_acp_command(agent))
-    changes = {"command": command, "environment": {"TZ": "UTC"}, "auto_continue": True}
-    chain = ChainStack(PRESETS[agent].runner.model_dump() | changes)
+    chain = ChainStack(configure_runner(lab, agent))
     share_channels(chain.deployment, lab)
     log = lab.root / f"{agent}-log"
     steps = " NEXT ".join(f"RUN{{{{echo {n} | tee -a {log}}}}} ESCALATE" for n in (1, 2, 3))

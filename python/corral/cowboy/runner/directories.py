@@ -57,7 +57,7 @@ class Channel:
         self._session_file = self.directory.with_suffix(".session")
 
     def create(self) -> None:
-        _make_private(self.directory)
+        make_private(self.directory)
 
     def find_place(self, place: str) -> "Channel":
         """Return the holder of the records that outlast this channel. Without a place, itself."""
@@ -131,7 +131,7 @@ class TurnFiles:
     ) -> dict[bytes, bytes]:
         """Create the directories and return their environment variables. Raises `OSError`."""
         self._channel.create()
-        _make_private(self._output)
+        make_private(self._output)
         paths = {b"CORRAL_CHANNEL_DIR": self._channel.directory, b"CORRAL_OUTPUT_DIR": self._output}
         variables = {name: os.fsencode(path) for name, path in paths.items()}
         if attachments:
@@ -166,7 +166,7 @@ class TurnFiles:
 
 def write_attachments(directory: Path, attachments: Iterable[Attachment]) -> list[Path]:
     """Write each attachment under a safe, unique form of its name. Raises `OSError`."""
-    _make_private(directory)
+    make_private(directory)
     paths = []
     for attachment in attachments:
         proposed = (directory / name for name in propose_names(attachment))
@@ -187,7 +187,7 @@ def propose_names(attachment: Attachment) -> Iterator[str]:
 
 def write_durably(path: Path, data: bytes) -> None:
     """Create or replace a file atomically, and flush it to disk. Raises `OSError`."""
-    _make_private(path.parent)
+    make_private(path.parent)
     _replace(path, data, flush=True)
 
 
@@ -219,12 +219,12 @@ def _read_attachment(path: Path) -> Attachment:
     return Attachment("base64", path.read_bytes(), name, media_type)
 
 
-def _make_private(directory: Path) -> None:
+def make_private(directory: Path) -> None:
     """Like `mkdir -p`, but the parents get mode 0700 too."""
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
     except FileNotFoundError:
-        _make_private(directory.parent)
+        make_private(directory.parent)
         directory.mkdir(mode=0o700, exist_ok=True)
 
 

@@ -105,6 +105,8 @@ class Connection:
                     on_signs(session_id, signs)
 
         self.process = AgentProcess(self._launch(request), self._launcher.store, on_exit)
+        if self.plan.auto_continue:
+            self.process.tether()
         writer, reader = await self.process.start()
         self._rpc = RpcPeer(writer, reader, on_request, read_update)
         # Where the operator denies everything, nobody expects a question.

@@ -10,6 +10,7 @@ from corral.cowboy.runner.supervision import spawn
 from corral.cowboy.runner.supervision.launcher import Launched
 from corral.cowboy.runner.supervision.processes import Process
 from corral.cowboy.runner.supervision.store import RecordStore
+from corral.cowboy.runner.supervision.tether import tether_group
 
 MESSAGE_MAX_BYTES = 32 * 1024 * 1024
 EXIT_GRACE_S = 2.0  # for the agent to save its session after end of input
@@ -48,6 +49,10 @@ class AgentProcess:
         os.write(child.barrier, spawn.GO)
         child.close("barrier")
         return asyncio.StreamWriter(self._stdin, flow_control, None, loop), self._reader
+
+    def tether(self) -> None:
+        """Make the agent's program die with the runner, as its adapter does. Raises `OSError`."""
+        self._pipes.enter_context(tether_group(self.pid))
 
     def list_processes(self) -> list[Process]:
         """Return the agent's live processes, with all that it has started. Raises `OSError`."""

@@ -156,11 +156,8 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
             run_step(f"enter {mode}", request_id)
             run_step("tool switch_mode plan", request_id)
         case "tool" | "fail":
-            update(
-                "tool_call",
-                status="completed" if verb == "tool" else "failed",
-                **describe_call(rest),
-            )
+            status = "completed" if verb == "tool" else "failed"
+            update("tool_call", status=status, **describe_call(rest))
         case "update":
             fields = json.loads(rest)
             update(fields.pop("sessionUpdate"), **fields)

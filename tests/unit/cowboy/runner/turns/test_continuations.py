@@ -53,6 +53,13 @@ async def test_a_crash_is_a_safe_stop_only_between_calls(runner, steps, settings
     assert not list(runner.channels.glob("work-*/*/*.settled.txt"))
 
 
+async def test_an_earlier_command_that_has_exited_is_no_obstacle(runner):
+    await runner.start(command=CLAUDE, auto_continue=True)
+    pid = await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
+    end = f"sh kill {pid}; while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
+    assert (await runner.run(f"{end}\nsync\ntool read a\nsync\n{CRASH}")).safe_stop_ms
+
+
 async def test_the_next_runner_trusts_only_a_mark_of_this_boot(runner):
     async def read_safe_stop():
         runner.table.handle(Query(((prepared.turn, 2),)))  # no run has this attempt

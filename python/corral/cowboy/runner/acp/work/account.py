@@ -204,8 +204,8 @@ class WorkAccount:
             del self._open_calls[call_id]
             if call.runs_command:
                 self._find_survivors(call, self.log.find_call(call_id) if is_logged else None)
-            elif call.is_own:
-                self._publish()
+            elif self._is_prompting and (call.is_own or self.items):
+                self.scan(math.inf)  # work that has ended must not keep a kill from being retried
         if is_logged:
             self.log.store()
         return signs

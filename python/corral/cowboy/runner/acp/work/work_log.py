@@ -24,7 +24,7 @@ from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.tools import tool_calls
 from corral.cowboy.runner.acp.work.interruptions import Interruptions
-from corral.cowboy.runner.directories import RETENTION_S, write_durably
+from corral.cowboy.runner.directories import RETENTION_S, make_private, write_durably
 from corral.cowboy.runner.supervision.processes import boot_id
 from corral.cowboy.shapes import as_object
 
@@ -73,7 +73,7 @@ class WorkStore:
     def set_mark(self, turn: str, *, is_settled: bool) -> None:
         with contextlib.suppress(OSError):
             if is_settled:
-                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                make_private(self._directory)
                 self._locate_mark(turn).write_text(boot_id())
             else:
                 self._locate_mark(turn).unlink()
