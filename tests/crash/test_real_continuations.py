@@ -11,9 +11,8 @@ from corral.cowboy.runner.restart_lock import announce_restart
 from corral.local.servers.wait import at, until_async, until_true
 from corral.local.stack.cowboy import RUNNER
 from tests.contract.agents import AGENT, AgentChannel, house_with, lines
-from tests.contract.bridge.ledger.test_timed_retries import ACTIVE
 from tests.crash.test_chain_acp import GHOST, Room
-from tests.crash.test_chain_continuations import DUE, make_due, query
+from tests.crash.test_chain_continuations import DUE, WAITING, make_due, query
 from tests.crash.test_real_agents import PRESETS, share_channels
 from tests.crash.test_real_failures import lab
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command
@@ -179,7 +178,7 @@ async def test_a_task_finishes_after_a_limit_and_a_kill_between_commands(lab, ag
         await person.until(find_question, "the first question")
         with lab.usage_limit(time.time() + 3_600):
             await approve(1)
-            await room.sees("I will continue on")
+            await room.sees("Usage limit reached")
         await make_due(chain)
 
         await approve(3)  # the scripted model starts again, and no approval carries over
@@ -201,4 +200,4 @@ async def test_a_task_finishes_after_a_limit_and_a_kill_between_commands(lab, ag
         await chain.kill(RUNNER)
         await chain.start(RUNNER)
         assert "!retry" in (await room.final("result unknown"))["body"]
-        assert await query(chain, ACTIVE) == 0
+        assert await query(chain, WAITING) == 0
