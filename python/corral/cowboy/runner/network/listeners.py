@@ -1,0 +1,30 @@
+"""The first program in an isolated sandbox. It passes listening sockets out, and runs the agent.
+
+It is a script, and imports nothing of Corral.
+"""
+
+import os
+import signal
+import socket
+import sys
+
+VARIABLE = "CORRAL_LISTENERS"  # the descriptor that leads to the proxy, and then the ports
+BACKLOG = 1024
+
+
+def main() -> None:
+    descriptor, *ports = map(int, os.environ.pop(VARIABLE).split())
+    try:
+        with socket.socket(fileno=descriptor) as proxy:
+            for port in ports:
+                with socket.create_server(("127.0.0.1", port), backlog=BACKLOG) as listener:
+                    socket.send_fds(proxy, [b"."], [listener.fileno()])
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
+            signal.signal(number, signal.SIG_DFL)
+        os.execvp(sys.argv[1], sys.argv[1:])  # noqa: S606
+    except OSError as error:
+        sys.exit(f"sandbox: cannot start {sys.argv[1]}: {error.strerror}")
+
+
+if __name__ == "__main__":
+    main()

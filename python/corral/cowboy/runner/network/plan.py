@@ -1,0 +1,30 @@
+"""What the operator lets an isolated agent reach, and what one of its processes gets of that."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import ClassVar, Final, NamedTuple
+
+LOGIN_SUFFIX: Final = ".login"  # this file exists once `corral sandbox --login` has succeeded
+REFUSALS_SUFFIX: Final = ".refused"
+
+
+@dataclass(frozen=True, kw_only=True)
+class NetworkPlan:
+    """Hosts have the form `[*.]HOST[:PORT]`."""
+
+    __pydantic_config__: ClassVar = {"extra": "forbid"}
+
+    records: Path  # with a suffix, each of the agent's files that no sandbox sees
+    hosts: tuple[str, ...] = ()
+    closed: tuple[str, ...] = ()  # for commands that have no key from which to derive them
+    provider: str = ""  # to which the agent can log in
+    may_ask: bool = True
+
+
+class Egress(NamedTuple):
+    """A process without one has no proxy, and reaches nothing."""
+
+    granted: Path | None = None  # the record of the hosts that its conversation was granted
+    refused: Path | None = None  # where its proxy lists what it refuses
+    uses_keys: bool = True
+    logs_in: bool = False

@@ -1,0 +1,10 @@
+"""The command line for one of Corral's own small programs."""
+
+import sys
+
+
+def build_python_command(module: str) -> list[str]:
+    """Run the module's `main`, whatever the variables and the current directory are."""
+    path = [entry for entry in sys.path if entry.startswith("/")]
+    code = f"import sys; sys.path[:0] = {path!a}; from {module} import main; main()"
+    return [sys.executable, "-I", "-c", code]
