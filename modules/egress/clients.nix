@@ -2,7 +2,7 @@
 { lib }:
 apis:
 let
-  providers = import ./providers.nix;
+  providers = lib.importJSON ../../python/corral/cowboy/providers.json;
   codexFor = import ./codex.nix { inherit lib; };
   dummyKey = "corral-dummy-key";
 

@@ -100,7 +100,7 @@ def tell_terminal(window, base, known):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("sandbox", ["--sandbox", "--no-sandbox"])
+@pytest.mark.parametrize("sandbox", ["--isolate", "--sandbox", "--no-sandbox"])
 @pytest.mark.parametrize("agent", ["claude", "codex"])
 def test_words_travel_to_the_phone_and_back(agent, sandbox):
     ready_to_start()

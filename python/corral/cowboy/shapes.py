@@ -1,11 +1,19 @@
 """Read an agent's JSON, in which any value may have an unexpected type."""
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
 
 def as_object(value: object) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
+
+
+def parse_object(text: str) -> dict[str, Any]:
+    try:
+        return as_object(json.loads(text))
+    except (ValueError, RecursionError):
+        return {}
 
 
 def as_list(value: object) -> list[Any]:

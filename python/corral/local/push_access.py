@@ -55,7 +55,7 @@ def build_key_command(plan: SandboxPlan, hosts: Sequence[str]) -> list[str]:
         servers.append(server)
     repositories = _list_repositories(plan)
     for repository in repositories:
-        remotes = _ask_git(variables, repository, "remote", "-v")
+        remotes = ask_git(variables, repository, "remote", "-v")
         servers += [server for word in remotes.split() if (server := parse_server(word))]
     if not servers:
         _warn("no remote of the agent uses SSH; name the server with --ssh-key HOST")
@@ -90,7 +90,7 @@ def _list_repositories(plan: SandboxPlan) -> list[str]:
 
 def _copy_git_settings(repository: str, variables: Mapping[str, str]) -> Iterator[str]:
     """Yield commands that set the user's global values, where the private home has none."""
-    listing = _ask_git(variables, repository, *git_settings.LIST_SETTINGS)
+    listing = ask_git(variables, repository, *git_settings.LIST_SETTINGS)
     settings = [
         setting for setting in git_settings.parse_settings(listing) if setting.scope == "global"
     ]
@@ -108,8 +108,7 @@ def _copy_git_settings(repository: str, variables: Mapping[str, str]) -> Iterato
 
 def _copy_server(server: Server, variables: Mapping[str, str]) -> Iterator[str]:
     """Yield commands that store a server's address, and the host keys that the user trusts."""
-    listing = _read_output(variables, "ssh", "-G", "--", server.host)
-    options = dict(line.split(" ", 1) for line in listing.splitlines() if " " in line)
+    options = read_ssh_options(variables, server.host)
     if "hostname" not in options:
         _warn(f"`ssh -G {server.host}` fails; correct your SSH configuration and repeat this")
         return
@@ -132,6 +131,11 @@ def _copy_server(server: Server, variables: Mapping[str, str]) -> Iterator[str]:
     yield _format_report(f"Copied the host keys that you trust for {name}.")
 
 
+def read_ssh_options(variables: Mapping[str, str], host: str) -> dict[str, str]:
+    listing = _read_output(variables, "ssh", "-G", "--", host)
+    return dict(line.split(" ", 1) for line in listing.splitlines() if " " in line)
+
+
 def _find_host_keys(name: str, paths: Sequence[str], variables: Mapping[str, str]) -> list[str]:
     lines = []
     for path in paths:
@@ -140,7 +144,7 @@ def _find_host_keys(name: str, paths: Sequence[str], variables: Mapping[str, str
     return [line for line in lines if not line.startswith("#")]
 
 
-def _ask_git(variables: Mapping[str, str], repository: str, *arguments: str) -> str:
+def ask_git(variables: Mapping[str, str], repository: str, *arguments: str) -> str:
     return _read_output(variables, "git", "-C", repository, *git_settings.ALLOW_BARE, *arguments)
 
 

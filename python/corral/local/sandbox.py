@@ -1,8 +1,10 @@
 """`corral sandbox`: run a command, such as a login, in an agent's sandbox."""
 
 import argparse
+import contextlib
 import os
 import shlex
+import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,13 +14,18 @@ from corral.core import files
 from corral.core.errors import CorralError, UsageError
 from corral.core.http import proxies
 from corral.cowboy import strictjson
+from corral.cowboy.runner.network.plan import LOGIN_SUFFIX, REFUSALS_SUFFIX, Egress
+from corral.cowboy.runner.network.refusals import take_refusals
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.cowboy.runner.supervision.processes import die_with_parent
 from corral.cowboy.vendors.registry import VENDORS
 from corral.local import hints, push_access
 from corral.local.config import sandboxes
 from corral.local.lookup import find_deployment
+from corral.local.servers.redis import write_private
 from corral.local.stack.own_agent import INHERITED
 
+INTERRUPTED: Final = 130
 LOGINS: Final = {vendor.program: vendor.login_arguments for vendor in VENDORS}
 LOGIN_VARIABLES: Final = {"NO_BROWSER": "1", "GEMINI_CLI_TRUST_WORKSPACE": "true"}  # as the presets
 _RUN_IF_VISIBLE: Final = """command -v "$1" >/dev/null && exec "$@"
@@ -49,7 +56,7 @@ def build_login_command(plan: SandboxPlan) -> list[str]:
     return [plan.program, *arguments]
 
 
-def execute_inside(plan: SandboxPlan, command: Sequence[str]) -> NoReturn:
+def execute_inside(plan: SandboxPlan, command: Sequence[str], *, logs_in: bool = False) -> NoReturn:
     """Run a command with the agent's view. It works in the current shared project, if any."""
     sandbox = Sandbox(plan)
     enclosing = [
@@ -59,11 +66,27 @@ def execute_inside(plan: SandboxPlan, command: Sequence[str]) -> NoReturn:
     search_path = plan.variables.get("PATH") or os.environ.get("PATH", os.defpath)
     sandbox.check()
     prefix = sandbox.build_prefix([plan.program], search_path, directory, Grant([directory]))
-    prefix += ["/bin/sh", "-c", _RUN_IF_VISIBLE, "sandbox"]
+    command = ["/bin/sh", "-c", _RUN_IF_VISIBLE, "sandbox", *command]
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}
-    variables |= sandbox.default_variables
-    os.execve(prefix[0], [*prefix, *command], variables | sandbox.variables | LOGIN_VARIABLES)
+    variables |= sandbox.default_variables | sandbox.variables | LOGIN_VARIABLES
+    network = plan.network
+    if network is None:
+        os.execve(prefix[0], [*prefix, *command], variables)
+
+    from corral.local.host_offers import offer_hosts
+
+    log = network.records.with_suffix(f"{REFUSALS_SUFFIX}-{os.getpid()}")
+    egress = Egress(refused=log, uses_keys=False, logs_in=logs_in)
+    command, variables = sandbox.isolate(prefix, command, variables, egress)
+    status = INTERRUPTED
+    with contextlib.suppress(KeyboardInterrupt):
+        status = subprocess.call(command, env=variables, preexec_fn=die_with_parent)
+    if logs_in and status == 0:
+        write_private(network.records.with_suffix(LOGIN_SUFFIX), "")
+    with contextlib.suppress(KeyboardInterrupt):
+        offer_hosts(plan, network, take_refusals(log))
+    sys.exit(status if status >= 0 else 128 - status)
 
 
 def main(argv: Sequence[str]) -> int:
@@ -88,12 +111,13 @@ def main(argv: Sequence[str]) -> int:
         actions = [given.login, given.ssh_key is not None, bool(given.command)]
         if actions.count(True) != 1:
             parser.error("expected either --login, --ssh-key or -- COMMAND")
+    except SystemExit as error:
+        return 64 if error.code else 0
+    try:
         plan = read_plan(find_deployment(given.dir), given.agent)
         if given.ssh_key is not None:
             execute_inside(plan, push_access.build_key_command(plan, given.ssh_key))
-        execute_inside(plan, given.command or build_login_command(plan))
-    except SystemExit as error:
-        return 64 if error.code else 0
+        execute_inside(plan, given.command or build_login_command(plan), logs_in=given.login)
     except (CorralError, OSError) as error:
         print(f"sandbox: {str(error).removeprefix('sandbox: ')}", file=sys.stderr)
         return getattr(error, "exit_code", 74)

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import termios
 from typing import Final
 
 _ANSWERS: Final = {"y": True, "yes": True, "n": False, "no": False, "": False}
@@ -15,6 +16,10 @@ def has_terminal() -> bool:
         return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except OSError:  # no job control
         return True
+
+
+def discard_input() -> None:
+    termios.tcflush(sys.stdin, termios.TCIFLUSH)
 
 
 def ask_yes_or_no(question: str) -> bool | None:

@@ -9,8 +9,8 @@ from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
 _PROXY_VARIABLES: Final = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")
-_PATH_VARIABLES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR")
-VARIABLES: Final = (*_PROXY_VARIABLES, *map(str.lower, _PROXY_VARIABLES), *_PATH_VARIABLES)
+PATH_VARIABLES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR")
+VARIABLES: Final = (*_PROXY_VARIABLES, *map(str.lower, _PROXY_VARIABLES), *PATH_VARIABLES)
 CERTIFICATE_HINT: Final = (
     "renew the certificate, or set SSL_CERT_FILE to a file with its authority's certificate"
 )
@@ -26,7 +26,7 @@ def collect_variables(saved: Mapping[str, str] | None = None) -> dict[str, str]:
     One that is not set here keeps its `saved` value. An empty one is removed.
     """
     variables = {name: os.environ[name] for name in VARIABLES if name in os.environ}
-    for name in _PATH_VARIABLES:
+    for name in PATH_VARIABLES:
         if value := variables.get(name):
             paths = value.split(os.pathsep) if name == "SSL_CERT_DIR" else [value]
             variables[name] = os.pathsep.join(str(Path(path).absolute()) for path in paths if path)

@@ -18,6 +18,8 @@ from corral.cowboy.runner.plan import session_uuid
 NAME_MAX_BYTES = 200
 RETENTION_S = 7 * 86_400  # of uploads, lists of tool calls, and a one-off conversation's records
 DRAFT = "new"  # the suffix of a file that is being written
+HOSTS_RECORD = "hosts"  # that a person has granted
+REFUSED_RECORD = "refused-hosts"
 _SESSION_RECORDS = (
     "session",
     "choices",
@@ -28,6 +30,8 @@ _SESSION_RECORDS = (
     "work",
     "start",
     "refusal",
+    HOSTS_RECORD,
+    REFUSED_RECORD,
 )
 _OTHER_RECORDS = (
     "project",
@@ -100,6 +104,9 @@ class Channel:
         _flush(draft)
         return draft
 
+    def locate_record(self, name: str) -> Path:
+        return self._session_file.with_suffix(f".{name}").absolute()
+
     def has_record(self, name: str) -> bool:
         return os.path.lexists(self._session_file.with_suffix(f".{name}"))
 
@@ -124,6 +131,7 @@ class TurnFiles:
         self._channel = channel
         self._input = scratch / f"{token}.in"
         self._output = scratch / f"{token}.out"
+        self.refused = (scratch / f"{token}.{REFUSED_RECORD}").absolute()
         self.directories = (channel.directory, self._input, self._output)
 
     def create(

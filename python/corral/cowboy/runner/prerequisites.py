@@ -38,6 +38,7 @@ def find_missing(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findin
     for plan in plans:
         if isinstance(plan, ExecPlan | AcpPlan):
             findings += _check_folder_and_programs(plan, inheritance.directory)
+            findings += _check_isolation(plan, inheritance)
         if isinstance(plan, AcpPlan):
             findings += _check_projects_and_secrets(plan)
     return list(dict.fromkeys(findings))
@@ -86,6 +87,14 @@ def _check_folder_and_programs(plan: ExecPlan | AcpPlan, default: Path | None) -
             name = program.partition(" ")[0].partition("=")[0]
             shown = name if name == program else f"{name}…"
             yield _describe_fault(f"program {Path(name).name}", f"the program {shown} {problem}")
+
+
+def _check_isolation(plan: ExecPlan | AcpPlan, inheritance: Inheritance) -> Iterator[Finding]:
+    try:
+        if inheritance.sandbox:
+            inheritance.sandbox.isolate([], plan.command, plan.environment, None)
+    except CorralError as error:
+        yield _describe_fault("isolation", error.message, error.hint)
 
 
 def _list_programs(plan: ExecPlan | AcpPlan) -> Iterator[str]:

@@ -7,10 +7,12 @@ import fcntl
 import os
 import termios
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import PurePath
 
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.attachments import AttachmentError
+from corral.cowboy.quiet import QUIET_REPLY
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import failure_cause
 from corral.cowboy.runner.base_run import BaseRun
@@ -203,6 +205,7 @@ class ExecRun(BaseRun):
         )
         output = bytes(self._output)
         result = self._collect_files(classify(self._plan.output, end, output))
+        result = self._name_refused_hosts(result)
         if self._secrets is not None:
             self._secrets.reload()
             result = redact_reply(self._plan.output, result, self._secrets)
@@ -210,6 +213,18 @@ class ExecRun(BaseRun):
             result = failure_cause.add_cause(result, self._stderr_tail, self._read_secrets())
         self._output.clear()
         self._finish(add_diagnostics(result, output, self._stderr_tail, self._exceeded))
+
+    def _name_refused_hosts(self, result: RunResult) -> RunResult:
+        if self._files is None or not os.path.lexists(self._files.refused):
+            return result
+        from corral.cowboy.runner.network import refusals
+
+        line = refusals.describe_refusals(refusals.take_refusals(self._files.refused))
+        reply = b"%s\n\n%s" % (result.reply.rstrip(), line.encode())
+        is_shown = result.outcome in REPLY_OUTCOMES and QUIET_REPLY.encode() not in result.reply
+        if is_shown and len(reply) <= self._plan.output.reply_max_bytes:
+            return replace(result, reply=reply)
+        return result
 
     def _read_secrets(self) -> Secrets:
         secrets = self._secrets or Secrets(self._plan.environment)

@@ -19,6 +19,7 @@ from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
 from corral.cowboy.runner.environment import Inheritance
+from corral.cowboy.runner.network.plan import Egress
 from corral.cowboy.runner.outcome import FOLDER_MISSING
 from corral.cowboy.runner.plan import (
     AcpPlan,
@@ -403,12 +404,14 @@ class Starter:
         environment = run_environment(plan, self._agent, request, record.token)
         files, variables = self._create_files(request, record.token)
         writable = [directory] if directory else []
+        egress = Egress()
         if files:
             writable += files.directories
+            egress = Egress(refused=files.refused)
         exceeded = self._launcher.limits.watch()
         try:
             child, containment, record = self._launcher.launch(
-                record, plan.command, environment | variables, grant=Grant(writable)
+                record, plan.command, environment | variables, grant=Grant(writable, egress=egress)
             )
         except OSError:
             if files is not None:

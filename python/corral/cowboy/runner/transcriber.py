@@ -8,9 +8,11 @@ from pathlib import Path
 from typing import Final
 
 from corral.core import logs
+from corral.core.http import proxies
 from corral.cowboy.attachments import Attachment
 from corral.cowboy.runner import audio, voice_texts
 from corral.cowboy.runner.directories import remove_tree, write_attachments
+from corral.cowboy.runner.network.plan import Egress
 from corral.cowboy.runner.outcome import Cause, notice
 from corral.cowboy.runner.plan import (
     DEFAULT_ENVIRONMENT,
@@ -89,6 +91,8 @@ class Transcriber:
     ) -> RunResult:
         rules = OutputRules(envelope=False, reply_max_bytes=TRANSCRIPT_MAX_BYTES)
         names = (*INHERITED, *self.plan.variables)
+        if self._launcher.network:
+            names += proxies.VARIABLES  # for its proxy
         variables = {name: value for name, value in self._environment.items() if name in names}
         command = self.plan.command or ()
         plan = ExecPlan((*command, str(path)), variables, timeout_s, rules)
@@ -100,7 +104,7 @@ class Transcriber:
         if self._launcher.directory:
             writable.append(self._launcher.directory)
         child, containment, record = self._launcher.launch(
-            record, plan.command, environment, grant=Grant(writable)
+            record, plan.command, environment, grant=Grant(writable, egress=Egress())
         )
         self.leaders.add(child.pid)
         over = asyncio.Event()

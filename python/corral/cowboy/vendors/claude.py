@@ -2,13 +2,23 @@
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
+from corral.cowboy.providers import ISOLATED, PLACEHOLDER
 from corral.cowboy.shapes import as_list, as_object, read_text
 from corral.cowboy.vendors import claude_branches, claude_work
-from corral.cowboy.vendors.default import Failure, Freedom, HomePath, Mark, SharedCommand, Vendor
+from corral.cowboy.vendors.default import (
+    HOST_SERVER,
+    HOST_TOOL,
+    Failure,
+    Freedom,
+    HomePath,
+    Mark,
+    SharedCommand,
+    Vendor,
+)
 from corral.cowboy.vendors.session_files import (
     SESSION_ID,
     SessionFile,
@@ -28,6 +38,8 @@ _HOME: Final = ("CLAUDE_CONFIG_DIR", ".claude")
 _HOME_RULE: Final = re.compile(r"(?!Bash)(\w+)\(~(/.*)")
 _KEY_END_CHARS: Final = 20  # by which Claude recognises an approved key
 _MEMORY_SWITCH: Final = b"CLAUDE_CODE_DISABLE_AUTO_MEMORY"
+# WebFetch first asks api.anthropic.com about the host, whatever the base URL is.
+_NO_PREFLIGHT: Final = {"skipWebFetchPreflight": True}
 _FALLBACK_NOTICE: Final = (
     "\n\n> **Auto mode unavailable:** the selected model does not support Auto mode; "
     "using Accept edits instead.\n\n"
@@ -59,6 +71,7 @@ _FAILURES: Final = {
 
 class Claude(Vendor):
     keyword = "claude"
+    provider = "anthropic"
     program = "claude-agent-acp"
     login_arguments = ("--cli", "auth", "login")
     login_step = "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`"
@@ -134,12 +147,18 @@ class Claude(Vendor):
                 return insufficient is not None and set(written).issubset(insufficient)
         return False
 
-    def describe_session(self, *, has_timers: bool) -> dict[str, object]:
+    def describe_session(
+        self, environment: Mapping[str, str], *, has_timers: bool
+    ) -> dict[str, object]:
         if self.name != NAME:
             return {}
         options: dict[str, object] = {}
         if self._is_recent:  # an older adapter would drop CLAUDE_MODEL_CONFIG for these
             options["settings"] = claude_work.SETTINGS
+        if _is_behind_proxy(environment):
+            options["settings"] = as_object(options.get("settings")) | _NO_PREFLIGHT
+        if ISOLATED in environment:
+            options["allowedTools"] = [f"mcp__{HOST_SERVER}__{HOST_TOOL}"]
         if not has_timers:
             options["env"] = claude_work.NO_TIMERS
         extension = {"emitRawSDKMessages": claude_work.WANTED_MESSAGES, "options": options}
@@ -215,7 +234,12 @@ class Claude(Vendor):
         return "" if after == before else json.dumps(after, indent=2)
 
     def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
-        return ["--cli", "--resume", session_id]
+        settings = ["--settings", json.dumps(_NO_PREFLIGHT)] if ISOLATED in environment else []
+        return ["--cli", *settings, "--resume", session_id]
+
+    def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
+        environment.setdefault("CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC", "1")
+        return []
 
     def merge_rules(self, given: str, own: str, user_home: Path) -> str:
         imported = _parse_rules(given, user_home)
@@ -264,6 +288,11 @@ class Claude(Vendor):
             case {}:
                 return "", None
         return None
+
+
+def _is_behind_proxy(environment: Mapping[str, str]) -> bool:
+    """Whether it is isolated, or has the placeholder of the NixOS modules' `apis`."""
+    return ISOLATED in environment or PLACEHOLDER in environment.values()
 
 
 def _read_prompt(entry: Mapping[str, Any]) -> str:

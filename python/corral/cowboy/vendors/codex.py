@@ -10,7 +10,15 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from corral.cowboy.shapes import as_list, as_object, list_diffs, list_locations, read_text
+from corral.cowboy.providers import ISOLATED, PROVIDERS, Endpoint
+from corral.cowboy.shapes import (
+    as_list,
+    as_object,
+    list_diffs,
+    list_locations,
+    parse_object,
+    read_text,
+)
 from corral.cowboy.vendors import codex_work
 from corral.cowboy.vendors.codex_calls import find_arguments
 from corral.cowboy.vendors.default import (
@@ -46,8 +54,9 @@ _MAYBE_OUTSIDE_SANDBOX: Final = "It may run outside Codex's sandbox."
 _SESSIONS: Final = "sessions/*/*/*"
 _ANCESTORS_MAX: Final = 200
 _PROVIDER_KEYS: Final = ("name", "base_url", "env_key", "wire_api")
+_SETTINGS: Final = "CORRAL_CODEX_SETTINGS"  # for the launcher, separated by spaces
 _LAUNCHER_NAME: Final = "codex-launcher"
-# The adapter has no way to pass this setting to Codex, except for naming another program. The
+# The adapter has no way to pass settings to Codex, except for naming another program. The
 # script runs the Codex that the adapter would have run: the operator's CODEX_PATH, the default that
 # a package's wrapper gives that variable, or the copy in the adapter's npm package.
 #
@@ -55,11 +64,12 @@ _LAUNCHER_NAME: Final = "codex-launcher"
 # Node.js report the variable and exit before it loads the adapter. The operator's whole command
 # may do more than start the adapter, and is repeated only if nothing else has a Codex.
 _LAUNCHER: Final = r"""#!/bin/sh
-set -- "$@" -c cli_auth_credentials_store=ephemeral
+set -f
+for setting in $CORRAL_CODEX_SETTINGS; do set -- "$@" -c "$setting"; done
 codex=$CORRAL_CODEX_PATH
 adapter=$CORRAL_CODEX_ADAPTER
 agent_command=$CORRAL_CODEX_COMMAND
-unset CODEX_PATH CORRAL_CODEX_PATH CORRAL_CODEX_ADAPTER CORRAL_CODEX_COMMAND
+unset CODEX_PATH CORRAL_CODEX_PATH CORRAL_CODEX_ADAPTER CORRAL_CODEX_COMMAND CORRAL_CODEX_SETTINGS
 
 read_default() {
   report="import{writeSync}from'fs';writeSync(3,process.env.CODEX_PATH||'');process.exit()"
@@ -96,6 +106,7 @@ _NOT_FOUND: Final = re.compile(
 
 class Codex(Vendor):
     keyword = "codex"
+    provider = "openai"
     program = "codex-acp"
     login_arguments = ("cli", "login", "--device-auth")
     login_step = "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user"
@@ -251,9 +262,7 @@ class Codex(Vendor):
 
     def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
         """Repeat the adapter's provider. Codex's shared daemon would outlive the terminal."""
-        config = {}
-        with contextlib.suppress(ValueError):
-            config = as_object(json.loads(environment.get("CODEX_CONFIG", "")))
+        config = parse_object(environment.get("CODEX_CONFIG", ""))
         name = config.get("model_provider")
         provider = as_object(as_object(config.get("model_providers")).get(str(name)))
         settings = {f"model_providers.{name}.{key}": provider.get(key) for key in _PROVIDER_KEYS}
@@ -274,8 +283,10 @@ class Codex(Vendor):
         """
         is_codex = b"INITIAL_AGENT_MODE" in environment or any("codex" in word for word in command)
         has_key = environment.get(b"OPENAI_API_KEY") or environment.get(b"CODEX_API_KEY")
-        if not (is_codex and has_key):
+        if not (is_codex and (has_key or ISOLATED.encode() in environment)):
             return
+        if has_key:
+            environment[_SETTINGS.encode()] = b"cli_auth_credentials_store=ephemeral"
         launcher = folder / _LAUNCHER_NAME
         temporary = launcher.with_suffix(f".{os.getpid()}")  # runners can share the folder
         temporary.write_text(_LAUNCHER, encoding="ascii")
@@ -286,6 +297,34 @@ class Codex(Vendor):
         environment[b"CORRAL_CODEX_ADAPTER"] = os.fsencode(adapter)
         environment[b"CORRAL_CODEX_COMMAND"] = os.fsencode(shlex.join(command))
         environment[b"CODEX_PATH"] = bytes(launcher)
+
+    def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
+        config = parse_object(environment.get("CODEX_CONFIG", ""))
+        logins = PROVIDERS[self.provider].list_keys(environment) or [""]
+        endpoints = []
+        if url := config.get("openai_base_url"):
+            endpoints += [Endpoint(str(url), name) for name in logins]
+        for custom in map(as_object, as_object(config.get("model_providers")).values()):
+            names = [str(custom.get("env_key", ""))]
+            if custom.get("requires_openai_auth") and "env_key" not in custom:
+                names = logins
+            if url := custom.get("base_url"):
+                endpoints += [Endpoint(str(url), name) for name in names]
+        return endpoints
+
+    def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
+        """Its provider keeps its name, or it would refuse the sessions from before."""
+        settings = ["features.plugins=false", "analytics.enabled=false"]
+        settings.append("check_for_update_on_startup=false")
+        config = parse_object(environment.get("CODEX_CONFIG", ""))
+        url = str(config.get("openai_base_url") or environment.get("OPENAI_BASE_URL", "")).strip()
+        if url and "?" not in url:  # a query may hold a secret
+            settings.append(f"openai_base_url={url}")
+        if "CORRAL_CODEX_COMMAND" in environment:
+            environment[_SETTINGS] = " ".join([environment.get(_SETTINGS, ""), *settings])
+        # The terminal program and Zed's adapter take arguments, which npm's adapter ignores.
+        is_named = any(Path(word).name == self.program for word in command)
+        return [f"--config={setting}" for setting in settings if is_named]
 
     def explain_missing_program(self, error: str) -> str:
         if _NOT_FOUND.search(error):

@@ -7,8 +7,13 @@ from enum import Enum, IntEnum, auto
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+from corral.cowboy.providers import Endpoint
 from corral.cowboy.vendors.session_files import SessionFile, Visit
 from corral.cowboy.vendors.work_signs import Sign
+
+# The MCP server and the tool with which an isolated agent asks for hosts.
+HOST_SERVER = "corral-network"
+HOST_TOOL = "request_hosts"
 
 
 class HomePath(NamedTuple):
@@ -155,7 +160,9 @@ class Vendor:
     has_goals = False  # it has `/goal`, and its adapter `_session/goal`
     pursues_goals_alone = False  # by starting turns, also after a session is restored
 
-    def describe_session(self, *, has_timers: bool) -> dict[str, object]:
+    def describe_session(
+        self, environment: Mapping[str, str], *, has_timers: bool
+    ) -> dict[str, object]:
         """Return further parameters for every request that opens a session.
 
         Without `has_timers`, no timer may fire, not even one that the session has stored.
@@ -227,6 +234,24 @@ class Vendor:
     def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
         """Return the arguments with which the adapter opens its terminal program."""
         return []
+
+    # In a sandbox with a closed network.
+
+    provider = ""  # of its login, in providers.json
+    isolated_files: ClassVar[Mapping[str, bytes]] = {}  # mounted below HOME
+    settings_file = ""  # below HOME, for `isolate_settings`
+
+    def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
+        """Return the model servers in variables that only this vendor's agent reads."""
+        return []
+
+    def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
+        """Make it use the base URLs in the variables, and nothing else. Return more arguments."""
+        return []
+
+    def isolate_settings(self, stored: str) -> str:
+        """Return the new text of its `settings_file`, or nothing to keep it."""
+        return ""
 
     # A wrapper can hide an agent's name, so the rest is asked of every vendor, for any agent.
 

@@ -1,5 +1,6 @@
 """Gemini CLI. It sends a change of mode as reply text, and names a plan only by its path."""
 
+import json
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -7,8 +8,16 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from corral.core import files
-from corral.cowboy.shapes import as_list, as_object, read_text
-from corral.cowboy.vendors.default import Freedom, HomePath, Mark, SharedCommand, Vendor
+from corral.cowboy.shapes import as_list, as_object, parse_object, read_text
+from corral.cowboy.vendors.default import (
+    HOST_SERVER,
+    HOST_TOOL,
+    Freedom,
+    HomePath,
+    Mark,
+    SharedCommand,
+    Vendor,
+)
 
 NAME: Final = "gemini-cli"
 _HOME: Final = ("GEMINI_CLI_HOME", "")
@@ -20,6 +29,8 @@ _OTHER_LOGIN: Final = re.compile(r'"selectedType"\s*:\s*"(?!gemini-api-key")[^"]
 
 class Gemini(Vendor):
     keyword = "gemini"
+    provider = "gemini"
+    settings_file = _SETTINGS.name
     program = "gemini"
     login_step = "set GEMINI_API_KEY, or run `gemini` once as the agent's user and log in"
     omits_command_input = True
@@ -73,6 +84,19 @@ class Gemini(Vendor):
             "its saved login does not work; the operator must log in with `gemini` again, "
             "or set GEMINI_CLI_HOME to another folder to use the API key"
         )
+
+    def isolate_settings(self, stored: str) -> str:
+        """No variable turns its statistics off, and it trusts only root's system settings."""
+        before = parse_object(stored)
+        if not before and stored.strip() not in ("", "{}"):  # it may have comments
+            return ""
+        privacy = as_object(before.get("privacy")) | {"usageStatisticsEnabled": False}
+        tools = as_object(before.get("tools"))
+        tool = f"mcp_{HOST_SERVER}_{HOST_TOOL}"
+        if tool not in as_list(tools.get("allowed")):
+            tools = tools | {"allowed": [*as_list(tools.get("allowed")), tool]}
+        after = before | {"privacy": privacy, "tools": tools}
+        return "" if after == before else json.dumps(after, indent=2)
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
         if str(item.get("title")).startswith(_PLAN_REQUEST):

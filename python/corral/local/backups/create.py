@@ -125,6 +125,6 @@ def _list_outside(tables: Tables, directory: Path) -> list[str]:
         if not Path(path).is_relative_to(directory):
             lines.append(f"{path} ({setting})")
     last = "the agents' programs, logins and histories, such as ~/.claude or ~/.codex"
-    if any(table.get("sandbox") for table in tables.get("agents", {}).values()):
+    if any(agents.has_sandbox(table) for table in tables.get("agents", {}).values()):
         last += "; but a sandbox's private home is in the backup, with its login"
     return [*dict.fromkeys(lines), last]

@@ -17,6 +17,7 @@ from corral.bridge.settings import AgentSettings
 from corral.core.errors import ConfigError
 from corral.cowboy import presets, strictjson
 from corral.cowboy.config import McpServer, Runner, SourceConfig, Text
+from corral.cowboy.runner.network.hosts import parse_entry
 from corral.local.config.expanded_presets import find_preset, fold_preset, is_complete, read_preset
 from corral.local.config.paths import locate, locate_command
 from corral.local.stack import own_agent
@@ -43,6 +44,9 @@ class LocalKeys(BaseModel):
     sandbox_writable: tuple[Text, ...] = ()
     sandbox_tools: tuple[Text, ...] = ()
     sandbox_variables: dict[str, Text] = {}
+    isolate: bool = False
+    allowed_hosts: tuple[str, ...] = ()
+    ask_for_hosts: bool = True
 
     @property
     def chat(self) -> Chat | None:
@@ -111,15 +115,17 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
     defaults = render_source("agent", "a2a")
     strictjson.parse(SourceConfig, _to_json(defaults | source | {"runner": runner}))
     env_files = [locate(file, folder) for file in local.env_files]
-    if local.sandbox and "command" not in runner:
+    _check_isolation(table, local)
+    names_sandbox = "sandbox" in table or local.isolate
+    if has_sandbox(table) and "command" not in runner:
         raise ConfigError(
             f'sandbox: cannot confine kind = "{runner["kind"]}", for which Corral starts no program'
         )
-    if (local.sandbox_readable or local.sandbox_writable) and "sandbox" not in table:
+    if (local.sandbox_readable or local.sandbox_writable) and not names_sandbox:
         raise ConfigError("sandbox: must be true for sandbox_readable and sandbox_writable")
-    if (local.sandbox_tools or local.sandbox_variables) and "sandbox" not in table:
+    if (local.sandbox_tools or local.sandbox_variables) and not names_sandbox:
         raise ConfigError("sandbox: must be true for sandbox_tools and sandbox_variables")
-    if local.sandbox_instructions and "sandbox" not in table:
+    if local.sandbox_instructions and not names_sandbox:
         raise ConfigError("sandbox: must be true for sandbox_instructions")
     if local.sandbox_variables.keys() - installations.VARIABLES:
         raise ConfigError(f"sandbox_variables: takes only {', '.join(installations.VARIABLES)}")
@@ -127,9 +133,26 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
     return replace(agent, **read_sandbox_keys(table, folder))
 
 
+def has_sandbox(table: Mapping[str, Any]) -> bool:
+    return bool(table.get("sandbox") or table.get("isolate"))
+
+
+def _check_isolation(table: Mapping[str, Any], local: LocalKeys) -> None:
+    if local.isolate and table.get("sandbox") is False:
+        raise ConfigError("isolate: needs the sandbox; remove sandbox = false")
+    if table.keys() & own_agent.ISOLATION_KEYS and "isolate" not in table:
+        raise ConfigError("isolate: must be true for allowed_hosts and ask_for_hosts")
+    for entry in local.allowed_hosts:
+        if parse_entry(entry) is None:
+            shown = entry.rpartition("@")[2][:80]  # a URL may have a password
+            raise ConfigError(
+                f"allowed_hosts: {shown!r} is not like example.org, *.example.org or localhost:8080"
+            )
+
+
 def read_sandbox_keys(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     """Return a valid table's settings as fields of `OwnAgent`."""
-    if not table.get("sandbox"):
+    if not has_sandbox(table):
         return {}
     fields: dict[str, Any] = {
         "sandbox": True,
@@ -140,6 +163,8 @@ def read_sandbox_keys(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     }
     for key in (*own_agent.SANDBOX_LISTS, "sandbox_tools"):
         fields[key] = [locate(path, folder) for path in table.get(key, ())]
+    if table.get("isolate"):
+        fields |= _select(table, own_agent.ISOLATION_KEYS)
     return fields
 
 
@@ -234,7 +259,11 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
         "sandbox_writable": list(agent.sandbox_writable),
         "sandbox_tools": list(agent.sandbox_tools),
         "sandbox_variables": dict(agent.sandbox_variables),
+        "isolate": agent.isolate,
+        "allowed_hosts": list(agent.allowed_hosts),
     }
+    if not agent.ask_for_hosts:
+        table["ask_for_hosts"] = False
     return table | dict(agent.source) | {key: value for key, value in optional.items() if value}
 
 

@@ -29,6 +29,7 @@ from corral.local.config import (
     expanded_presets,
     flags,
     hand_edits,
+    isolation,
     last_start,
     mode_warnings,
     paths,
@@ -188,6 +189,7 @@ class Configuration:
                 else:
                     agent.check()
                 sandboxes.warn_of_hidden(name, agent)
+                isolation.announce_limits(name, agent, self.directory)
             except (CorralError, OSError) as error:
                 is_other_agent = names_agent and name != self.program_agent
                 if only_warn or (is_other_agent and _list_unset(agent)):
@@ -286,10 +288,11 @@ def configure(
         local = description.read_local_agents(tables, file.path.parent, given.dir)
         readable = local[name].sandbox_readable if name in local else ()
         sandbox_tools.add_tools(table, local.values(), [given.dir, *writable], readable)
-    if getattr(given, "sandbox", None):
-        for other, table in tables["agents"].items():
-            if not table.get("sandbox"):
-                _note(f"warning: --sandbox applies to {name}; the agent {other} has no sandbox")
+    for other, table in tables.get("agents", {}).items():
+        if getattr(given, "isolate", None) and not table.get("isolate"):
+            _note(f"warning: --isolate applies to {name}; the agent {other} is not isolated")
+        elif getattr(given, "sandbox", None) and not agents.has_sandbox(table):
+            _note(f"warning: --sandbox applies to {name}; the agent {other} has no sandbox")
     lists = {f"agents.{name}.{key}": entries for key, entries in flags.read_lists(given).items()}
     if given.allow:
         lists["bridge.allowed_senders"] = given.allow
@@ -326,9 +329,9 @@ def _patch_agent(
     if program:
         saved_to = file.path if amends else None
         table = flags.patch_program(table, program, name, file.path.parent, saved_to)
-    if table and old.get("sandbox") and (program or not table.get("sandbox")):
+    if table and agents.has_sandbox(old) and (program or not agents.has_sandbox(table)):
         table |= {key: old[key] for key in own_agent.SANDBOX_KEYS if key in old}
-        if given.sandbox is None:
+        if given.sandbox is None and not getattr(given, "isolate", None):
             _note("the agent keeps its sandbox; --no-sandbox ends it")
     named = flags.patch_settings(table, given, merges=amends or not file.generated)
     # Tell the user which saved keys a new program inherits.
@@ -416,6 +419,21 @@ def configure_agent(given: argparse.Namespace, agent: OwnAgent | None) -> Config
     file = ConfigFile(given.dir / FILE_NAME, {}, generated=True)
     with_bridge = argparse.Namespace(**(vars(given) | {"bridge": True}))
     return _combine(with_bridge, file, tables, agent=None, lists={})
+
+
+def add_allowed_hosts(directory: Path, name: str, hosts: Sequence[str]) -> None:
+    """Save further hosts of an isolated agent. Raises `ConfigError`."""
+    file = ConfigFile.find(directory)
+    tables = file.recall()
+    table = tables.get("agents", {}).get(name, {})
+    if not table.get("isolate"):
+        raise ConfigError(f"{file.path} does not isolate {name}", hint="start it with --save")
+    table["allowed_hosts"] = list(dict.fromkeys([*table.get("allowed_hosts", ()), *hosts]))
+    if file.generated:
+        text = toml_text.format_tables(_order(tables), NAMED_TABLES)
+        config_files.write_generated(file.path, HEADER + text)
+    else:
+        _save(file, tables, directory, is_exposed=file.path.parent != directory)
 
 
 def _create_work_folder(folder: Path) -> None:

@@ -17,6 +17,7 @@ from corral.local.config.paths import locate, locate_command
 from corral.local.config.toml_text import Tables
 from corral.local.stack import projects
 from corral.local.stack.own_agent import (
+    ISOLATION_KEYS,
     SANDBOX_KEYS,
     SANDBOX_LISTS,
     SYSTEM_OPTION,
@@ -67,6 +68,12 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         action=argparse.BooleanOptionalAction,
         help="hide your home, secrets and processes from it; needs bubblewrap",
     )
+    add(
+        "--isolate",
+        action=argparse.BooleanOptionalAction,
+        help="--sandbox with a closed network and a hidden API key",
+    )
+    add("--allow-host", action="append", metavar="HOST[:PORT]", help="for --isolate; repeatable")
     add(
         "--sandbox-tools", action="store_true", help="let it run the tools on your PATH; lists them"
     )
@@ -149,6 +156,9 @@ def patch_settings(table: Tables, given: argparse.Namespace, *, merges: bool) ->
     if not merges and table.get("sandbox") is False:
         for key in SANDBOX_KEYS:
             table.pop(key, None)
+    if not merges and table.get("isolate") is False:
+        for key in ISOLATION_KEYS:
+            table.pop(key, None)
     if changes.get("system") == "":
         del table["system"]
     return set(changes)
@@ -174,6 +184,7 @@ def read_lists(given: argparse.Namespace) -> Tables:
     lists = {"env": list(given.env), "env_files": [locate(file) for file in given.env_file]}
     for key in SANDBOX_LISTS:
         lists[key] = [locate(path) for path in getattr(given, key, None) or ()]
+    lists["allowed_hosts"] = list(getattr(given, "allow_host", None) or ())
     if given.allow_mode:
         lists["modes"] = [*AcpRunner.model_fields["modes"].default, *given.allow_mode]
     return {key: entries for key, entries in lists.items() if entries}
@@ -204,15 +215,18 @@ def _read_settings(table: Tables, given: argparse.Namespace) -> Tables:
 
 
 def _read_sandbox_switch(table: Tables, given: argparse.Namespace) -> Tables:
-    """Return the keys that --sandbox and --sandbox-instructions, or their negations, set."""
+    """Return the keys that --sandbox, --isolate, --sandbox-instructions and their negations set."""
     wanted = getattr(given, "sandbox", None)
+    isolate = _read_isolate(table, given)
+    if wanted is None and (isolate or (isolate is False and table.get("isolate"))):
+        wanted = True  # --no-isolate keeps the sandbox
     has_paths = any(getattr(given, key, None) for key in (*SANDBOX_LISTS, "sandbox_tools"))
     if (wanted or has_paths) and not agents.runs_here(table):
         raise UsageError(
             "--sandbox needs an agent that Corral starts",
             hint="add --preset, --model-url or -- COMMAND; it cannot confine an --a2a server",
         )
-    is_confined = table.get("sandbox") if wanted is None else wanted
+    is_confined = agents.has_sandbox(table) if wanted is None else wanted
     if has_paths and not is_confined:
         raise UsageError(
             "--sandbox-tools, --sandbox-readable and --sandbox-writable need --sandbox"
@@ -220,9 +234,22 @@ def _read_sandbox_switch(table: Tables, given: argparse.Namespace) -> Tables:
     instructions = getattr(given, "sandbox_instructions", None)
     if instructions and not is_confined:
         raise UsageError("--sandbox-instructions needs --sandbox")
-    switches = {"sandbox": wanted, "sandbox_instructions": instructions}
+    switches = {"sandbox": wanted, "sandbox_instructions": instructions, "isolate": isolate}
     # A --no-… flag needs no key, unless the table already has one.
-    return {key: on for key, on in switches.items() if on or (on is False and key in table)}
+    present = {*table, "sandbox"} if table.get("isolate") else set(table)
+    return {key: on for key, on in switches.items() if on or (on is False and key in present)}
+
+
+def _read_isolate(table: Tables, given: argparse.Namespace) -> bool | None:
+    wanted: bool | None = getattr(given, "isolate", None)
+    if getattr(given, "sandbox", None) is False:
+        if wanted:
+            raise UsageError("--isolate cannot be combined with --no-sandbox")
+        wanted = False
+    is_isolated = table.get("isolate") if wanted is None else wanted
+    if getattr(given, "allow_host", None) and not is_isolated:
+        raise UsageError("--allow-host needs --isolate")
+    return wanted
 
 
 def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:

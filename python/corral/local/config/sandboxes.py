@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.diagnosis.findings import Finding
-from corral.core.errors import ConfigError, CorralError
+from corral.core.errors import ConfigError
 from corral.core.text import printable
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.repository import follow_git_file
@@ -20,7 +20,7 @@ from corral.cowboy.runner.sandbox.imports import select_vendors
 from corral.cowboy.runner.sandbox.layout import TEMPORARY, is_within
 from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local import hints, unit_file
-from corral.local.config import paths
+from corral.local.config import isolation, paths
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
 from corral.local.servers.redis import write_private
 from corral.local.stack import location, trust
@@ -76,6 +76,10 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
             instructions=agent.sandbox_instructions,
         )
         confined[name] = replace(agent, sandbox_plan=plan)
+    plans = [agent.plan_sandbox() for agent in confined.values()]
+    for name, agent in confined.items():
+        if agent.isolate:
+            confined[name] = isolation.add_network(name, agent, plans)
     # The agent reaches loopback, and could otherwise register and write to the other agents.
     synapse = {"enable_registration": False, **described.synapse}
     return replace(described, agents={**described.agents, **confined}, synapse=synapse)
@@ -244,16 +248,14 @@ def check_stored(directory: Path) -> list[Finding]:
             plan = SandboxPlan.parse_json(file.read_bytes())
             findings += visibility.find_hidden(name, plan)
             findings += trials.find_failing(name, plan)
+            findings += isolation.check_refusals(name, plan)
     return findings
 
 
 def _complete_plan(agent: OwnAgent) -> SandboxPlan:
     """Add the agent's command and path variables, so that other commands see what it sees."""
     plan = agent.plan_sandbox()
-    given = agent.select_variables()
-    with contextlib.suppress(CorralError, OSError):  # the agent's own check reports it
-        given = agent.environment()
-    given |= agent.runner.get("environment", {})
+    given = agent.collect_variables()
     names = ("PATH", *visibility.PATH_VARIABLES, *installations.VARIABLES)
     variables = {name: given[name] for name in names if name in given and given[name].isprintable()}
     return replace(
@@ -287,6 +289,7 @@ def store_plans(agents: Mapping[str, OwnAgent], directory: Path) -> None:
 
 def _explain_change(name: str, plan: SandboxPlan, directory: Path) -> str:
     command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
+    network = "" if plan.network else "The network stays open. "
     return (
         f"up: {name} now runs in a sandbox, with the private home {plan.home}\n"
         f"  Its earlier sessions, logins and settings stay behind in {plan.user_home}, "
@@ -295,5 +298,5 @@ def _explain_change(name: str, plan: SandboxPlan, directory: Path) -> str:
         "--sandbox-instructions adds your instructions and skills.\n"
         f"  To let it push over SSH: {command} --ssh-key\n"
         f"  To log in with a subscription: {command} --login\n"
-        "  The network stays open. What it writes in a project may later run outside the sandbox."
+        f"  {network}What it writes in a project may later run outside the sandbox."
     )

@@ -1,6 +1,7 @@
 """The user's own agent in `corral up`: its runner and its environment."""
 
 import argparse
+import contextlib
 import json
 import os
 import shutil
@@ -11,7 +12,8 @@ from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
 
-from corral.core.errors import ConfigError, UsageError
+from corral.core.errors import ConfigError, CorralError, UsageError
+from corral.core.http import proxies
 from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
@@ -30,7 +32,8 @@ INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL"
 SANDBOX_LISTS: Final = ("sandbox_readable", "sandbox_writable")
 TOOL_KEYS: Final = ("sandbox_tools", "sandbox_variables")
 _OPTIONAL_KEYS: Final = (*TOOL_KEYS, "sandbox_instructions")
-SANDBOX_KEYS: Final = ("sandbox", *SANDBOX_LISTS, *_OPTIONAL_KEYS)
+ISOLATION_KEYS: Final = ("isolate", "allowed_hosts", "ask_for_hosts")
+SANDBOX_KEYS: Final = ("sandbox", *SANDBOX_LISTS, *_OPTIONAL_KEYS, *ISOLATION_KEYS)
 
 
 @dataclass(frozen=True)
@@ -65,6 +68,9 @@ class OwnAgent:
     sandbox_tools: Sequence[str] = ()
     sandbox_variables: Mapping[str, str] = field(default_factory=dict)
     sandbox_instructions: bool = False
+    isolate: bool = False
+    allowed_hosts: Sequence[str] = ()
+    ask_for_hosts: bool = True
 
     def with_chat(self, chat: Chat) -> Self:
         return replace(self, chat=chat, runner=self.runner | {"command": chat.build_command()})
@@ -83,11 +89,21 @@ class OwnAgent:
         passed = read_variables(map(Path, self.env_files), self.env, os.environ)
         return self.select_variables() | passed
 
+    def collect_variables(self) -> dict[str, str]:
+        """Return all its variables, as far as they can be read. `check` reports the rest."""
+        variables = self.select_variables()
+        with contextlib.suppress(CorralError, OSError):
+            variables = self.environment()
+        return {**variables, **self.runner.get("environment", {})}
+
     def select_variables(self) -> dict[str, str]:
         """Return what the agent gets of this process's variables. Its runner reads the files."""
         names = (*INHERITED, *self.env)
         variables = agent_path.read_user_variables(is_sandboxed=self.sandbox)
-        return for_runs({name: variables[name] for name in names if name in variables})
+        selected = {name: variables[name] for name in names if name in variables}
+        if self.isolate:  # for its proxy
+            selected |= proxies.collect_variables()
+        return for_runs(selected)
 
     def list_runner_options(self) -> list[str]:
         return [
@@ -227,6 +243,8 @@ def format_agent(agent: OwnAgent) -> str:
     fields = {key: value for key, value in fields.items() if value or key not in _OPTIONAL_KEYS}
     if not agent.sandbox:  # with these keys, a release that has no sandbox refuses the file
         fields = {key: value for key, value in fields.items() if key not in SANDBOX_KEYS}
+    if not agent.isolate:  # likewise
+        fields = {key: value for key, value in fields.items() if key not in ISOLATION_KEYS}
     source = fields.pop("source")
     fields["late_output"] |= bool(source.get("late_output"))  # as 0.3 reads it
     return json.dumps(fields, indent=2) + "\n"

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from corral.core.chat.commands import NOT_RUN
 from corral.core.crashpoints import crashpoint
@@ -43,6 +44,9 @@ from corral.cowboy.runner.spool import Spool
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.tasks import report_errors
 from corral.cowboy.vendors.work_signs import read_goal_command
+
+if TYPE_CHECKING:
+    from corral.cowboy.runner.acp.host_access import HostAccess
 
 CANCEL_GRACE_S = 3.0
 COST_DELAY_MAX_S = 1.0  # for an agent that reports a cancelled prompt's cost after its response
@@ -96,6 +100,15 @@ class Conversation:
         self.late = late_output.LateOutput(
             plan, spool, self._new_transcript, self.take_cost_micros, self.account
         )
+        self._hosts: HostAccess | None = None
+        if launcher.network:
+            from corral.cowboy.runner.acp import host_access
+
+            self._hosts = host_access.HostAccess(
+                launcher.network, plan, channel, self.questions, self.secrets
+            )
+            self.session.own_servers.append(self._hosts.describe_server())
+            self.late.complete_message = self._hosts.name_refusals
         self.stopper = Stopper(self.connection, self.session, self.account)
         self._router = UpdateRouter(self, self._plan_modes, partial(on_activity, self))
         self.channel_name: bytes | None = None  # as its producer knows it
@@ -480,6 +493,8 @@ class Conversation:
 
     def _end_prompt(self) -> None:
         prompt = self.current
+        if self._hosts is not None and prompt.is_running:
+            self._hosts.end_request(prompt.transcript)
         if prompt.is_running and self.closing is None:
             self.late.end_prompt(prompt.transcript)
         # An agent may also report `cancelled` when it stops at a denial, which is a regular end.
@@ -623,7 +638,11 @@ class Conversation:
         """Send the text, and then each follow-up that arrives while the agent works."""
         while True:
             prompt.own_cycle = "possible" if self.late.enabled else "none"
+            if self._hosts is not None:
+                self._hosts.accept_requests()
             stop_reason = await self.session.send_prompt(prompt, request, text)
+            if self._hosts is not None and stop_reason == "end_turn":
+                stop_reason = await self._hosts.follow_up(prompt, request)
             if prompt.is_steered and stop_reason == "cancelled":
                 prompt.transcript.note(CORRECTION_LOST)
             prompt.is_steered = False

@@ -8,10 +8,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.cowboy.redaction import Secrets
-from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.connection import Connection
 from corral.cowboy.runner.acp.prompt import Prompt, State
-from corral.cowboy.runner.acp.questions.approvals import Permission
+from corral.cowboy.runner.acp.questions.approvals import YES_OR_NO, Permission
 from corral.cowboy.runner.acp.questions.open_questions import Questions
 from corral.cowboy.runner.acp.session.selectors import MODE, Selectors
 from corral.cowboy.runner.acp.work.work_log import WorkLog
@@ -24,7 +23,6 @@ HEADING: Final = (
 )
 NOT_RUN: Final = "The command was not run."
 REFUSAL: Final = f"{NOT_RUN} It changes the agent's installation, login or remote access, and {{}}."
-_OPTIONS: Final = (Choice("yes", "Yes", kind="allow_once"), Choice("no", "No", kind="reject_once"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +62,7 @@ class CommandGuard:
         line = command.strip()
         tool_call = {"kind": "execute", "title": line, "rawInput": {"command": line}}
         shown = self.secrets.redact_json(tool_call)
-        permission = Permission(shown, asyncio.Future(), _OPTIONS, heading=HEADING)
+        permission = Permission(shown, asyncio.Future(), YES_OR_NO, heading=HEADING)
         call = self.work.block("command", tool_call)
         prompt.state = State.CONFIRMING
         await self.questions.wait_for_answer(permission)

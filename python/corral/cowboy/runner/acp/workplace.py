@@ -18,10 +18,12 @@ from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.acp.workspaces.tracked_files import TrackedFiles
 from corral.cowboy.runner.acp.workspaces.working_tree import list_start_files, record_start
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
-from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.directories import HOSTS_RECORD, REFUSED_RECORD, Channel
+from corral.cowboy.runner.network.plan import Egress
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
+from corral.cowboy.vendors.default import HOST_TOOL
 from corral.cowboy.vendors.registry import VENDORS
 
 _KEPT = (
@@ -38,11 +40,16 @@ _CLONE_FOR_AGENT = (
     "repository. This was its state when it was made. {note}"
 )
 _SANDBOX_FOR_AGENT = (
-    "Note from the chat system: you run in a sandbox, with network access. You can write your "
+    "Note from the chat system: you run in a sandbox, {network}. You can write your "
     "working directory, a private home and a private /tmp. The user's home, with its tools, logins "
     "and SSH keys, is hidden, except for paths that the operator has added. If something that you "
     "need is missing or read-only, name it: the operator can add it to sandbox_readable or "
     "sandbox_writable. Do not skip hooks or checks to get around it."
+)
+_OPEN_NETWORK = "with network access"
+_CLOSED_NETWORK = (
+    "whose proxy refuses all but a few hosts. If you need another, ask for it with the tool "
+    f"{HOST_TOOL}. The user cannot reach a server that you start"
 )
 
 
@@ -113,14 +120,19 @@ class Workplace:
             return None
         if self.workspace is not None:
             self.workspace.hidden = sandbox.list_hidden(Path(os.path.realpath(self.directory)))
-        self._introduction.append(_SANDBOX_FOR_AGENT)
+        network = _CLOSED_NETWORK if sandbox.plan.network else _OPEN_NETWORK
+        self._introduction.append(_SANDBOX_FOR_AGENT.format(network=network))
         # The runner writes there. As a mount point, it cannot be replaced with a link.
         self.uploads.create_directory()
         own = self.channel.directory
         launchers = []
         for vendor in VENDORS:
             launchers += [own.parent / name for name in vendor.launchers]
-        return Grant([self.directory, own, self.uploads.directory], launchers)
+        egress = Egress(
+            granted=self.channel.locate_record(HOSTS_RECORD),
+            refused=self.channel.locate_record(REFUSED_RECORD),
+        )
+        return Grant([self.directory, own, self.uploads.directory], launchers, egress)
 
     async def apply_order(
         self,

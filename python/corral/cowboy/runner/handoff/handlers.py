@@ -16,9 +16,11 @@ from corral.cowboy.control_socket import Handler, Request
 from corral.cowboy.runner.acp.errors import AgentError
 from corral.cowboy.runner.acp.session import forks
 from corral.cowboy.runner.acp.workplace import Workplace
+from corral.cowboy.runner.directories import HOSTS_RECORD
 from corral.cowboy.runner.handoff import setup_answers
 from corral.cowboy.runner.handoff.desk import Desk
 from corral.cowboy.runner.handoff.records import CHAT_RECORD, ChatRecord, Offer, parse_record
+from corral.cowboy.runner.network.plan import Egress
 from corral.cowboy.runner.plan import TOKEN_VARIABLE, agent_environment
 from corral.cowboy.vendors.session_files import SESSION_ID
 
@@ -165,7 +167,9 @@ class DeskHandlers:
             sandbox.check()
             confined = sandbox.confine(command, environment["PATH"], workplace.directory, grant)
             sandbox_prefix = confined[: -len(command)]
-            command = [*sandbox_prefix, *setup_answers.build_prefix(vendor), *command]
+            command = [*setup_answers.build_prefix(vendor), *command]
+            egress = Egress(granted=workplace.channel.locate_record(HOSTS_RECORD))
+            command, environment = sandbox.isolate(sandbox_prefix, command, environment, egress)
         return {
             "command": command,
             "environment": environment,

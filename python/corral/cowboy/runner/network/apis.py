@@ -36,7 +36,11 @@ class Reach:
 
 
 def find_reach(
-    plan: NetworkPlan, command: Sequence[str], variables: Mapping[str, str], *, logs_in: bool = False
+    plan: NetworkPlan,
+    command: Sequence[str],
+    variables: Mapping[str, str],
+    *,
+    logs_in: bool = False,
 ) -> Reach:
     """Raises `ConfigError`."""
     keyed = []

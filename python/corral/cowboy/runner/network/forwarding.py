@@ -24,7 +24,8 @@ HEADER_MAX_BYTES: Final = 16 * 1024
 ECHO_MIN_CHARS: Final = 8  # a shorter key may be an ordinary word
 API_METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")  # TRACE echoes the key
 _HOP_HEADER: Final = re.compile(
-    r"connection|keep-alive|proxy-.*|te|trailer|transfer-encoding|upgrade|expect|host", re.IGNORECASE
+    r"connection|keep-alive|proxy-.*|te|trailer|transfer-encoding|upgrade|expect|host",
+    re.IGNORECASE,
 )
 # With its own credential, an agent could store data in somebody else's account.
 _CREDENTIAL_HEADER: Final = re.compile(
@@ -61,7 +62,9 @@ class Forwarder:
         )
         return server()
 
-    async def _handle(self, routes: Sequence[Route], request: web.BaseRequest) -> web.StreamResponse:
+    async def _handle(
+        self, routes: Sequence[Route], request: web.BaseRequest
+    ) -> web.StreamResponse:
         try:
             if routes:
                 return await self._call_api(_choose_route(routes, request), request)
@@ -96,7 +99,9 @@ class Forwarder:
                 return await _stream(request, response, headers)
             # Some servers quote a key that they reject.
             text = _hide_key(route, (await _read_error(response)).decode("latin-1"))
-            return web.Response(status=response.status, headers=headers, body=text.encode("latin-1"))
+            return web.Response(
+                status=response.status, headers=headers, body=text.encode("latin-1")
+            )
 
     async def _fetch_plain(self, request: web.BaseRequest) -> web.StreamResponse:
         target = request.raw_path

@@ -13,12 +13,11 @@ from corral.core.http import proxies
 from corral.cowboy.providers import PROVIDERS, Endpoint
 from corral.cowboy.runner.network import apis
 from corral.cowboy.runner.network.hosts import Host
-from corral.cowboy.runner.network.plan import REFUSALS_SUFFIX, Egress, NetworkPlan
+from corral.cowboy.runner.network.plan import PROXY_PORT, REFUSALS_SUFFIX, Egress, NetworkPlan
 from corral.cowboy.runner.network.spec import SPEC_VARIABLE, Route, Spec
 from corral.cowboy.runner.python_command import build_python_command
 from corral.cowboy.vendors.registry import VENDORS
 
-PROXY_PORT: Final = 61080  # above Linux's ephemeral ports. The APIs get the following ones.
 UNPRIVILEGED_PORT_MIN: Final = 1024
 _LISTENERS: Final = Path(__file__).with_name("listeners.py")
 _PROXY_VARIABLE: Final = re.compile(r"(https?|all|no)_proxy", re.IGNORECASE)

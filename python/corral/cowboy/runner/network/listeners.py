@@ -21,7 +21,7 @@ def main() -> None:
                     socket.send_fds(proxy, [b"."], [listener.fileno()])
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
             signal.signal(number, signal.SIG_DFL)
-        os.execvp(sys.argv[1], sys.argv[1:])  # noqa: S606
+        os.execvp(sys.argv[1], sys.argv[1:])
     except OSError as error:
         sys.exit(f"sandbox: cannot start {sys.argv[1]}: {error.strerror}")
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
+PROXY_PORT: Final = 61080  # above Linux's ephemeral ports. The APIs get the following ones.
 LOGIN_SUFFIX: Final = ".login"  # this file exists once `corral sandbox --login` has succeeded
 REFUSALS_SUFFIX: Final = ".refused"
 

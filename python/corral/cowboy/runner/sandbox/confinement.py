@@ -14,6 +14,8 @@ from typing import ClassVar, Final, Self
 
 import corral
 from corral.core.errors import ConfigError
+from corral.cowboy.providers import ISOLATED
+from corral.cowboy.runner.network.plan import Egress, NetworkPlan
 from corral.cowboy.runner.sandbox import imports, system_files
 from corral.cowboy.runner.sandbox.copies import Copies, read_if_possible
 from corral.cowboy.runner.sandbox.layout import (
@@ -61,6 +63,7 @@ class SandboxPlan:
     helpers: tuple[tuple[str, ...], ...] = ()  # commands that the agent starts
     vendors: tuple[str, ...] = ()  # whose deny and ask rules it gets from the user's home
     instructions: bool = False  # it gets their instructions and skills too
+    network: NetworkPlan | None = None  # without one, it has the machine's network and its keys
 
     @classmethod
     def parse_json(cls, text: str | bytes) -> Self:
@@ -70,7 +73,8 @@ class SandboxPlan:
         return TypeAdapter(cls).validate_json(text)
 
     def format_json(self) -> str:
-        return json.dumps(asdict(self), default=os.fspath)
+        fields = {key: value for key, value in asdict(self).items() if value is not None}
+        return json.dumps(fields, default=os.fspath)
 
 
 @dataclass(frozen=True, eq=False)
@@ -79,6 +83,7 @@ class Grant:
 
     writable: Sequence[Path] = ()
     readable: Sequence[Path] = ()
+    egress: Egress | None = None  # matters only where the network is closed
 
 
 OUTSIDE: Final = Grant()  # for a command of Corral's own, which runs nothing of the agent's
@@ -88,6 +93,8 @@ class Sandbox:
     def __init__(self, plan: SandboxPlan) -> None:
         self.plan = plan
         self.variables = {"HOME": str(plan.home), "TMPDIR": TEMPORARY}
+        if plan.network:
+            self.variables[ISOLATED] = "1"
         self._has_worked = False
         self._copies = Copies(plan.home)
         self._vendors = [vendor for vendor in VENDORS if vendor.keyword in plan.vendors]
@@ -96,6 +103,36 @@ class Sandbox:
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
         # All of Corral's virtual environment is read-only, because its links are trusted.
         self._own = own if sys.prefix == sys.base_prefix else [*own, Path(sys.prefix)]
+
+    def enclose(
+        self,
+        command: Sequence[str],
+        environment: Mapping[bytes, bytes],
+        directory: Path,
+        grant: Grant,
+    ) -> tuple[list[str], dict[bytes, bytes]]:
+        """Return the command and the variables to execute. Raises `OSError` as `confine` does."""
+        variables = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
+        prefix = self.confine(command, variables.get("PATH", ""), directory, grant)[: -len(command)]
+        try:
+            words, variables = self.isolate(prefix, command, variables, grant.egress)
+        except ConfigError as error:
+            raise OSError(errno.EPERM, UNAVAILABLE, str(error)) from error
+        return words, {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
+
+    def isolate(
+        self,
+        prefix: Sequence[str],
+        command: Sequence[str],
+        variables: Mapping[str, str],
+        egress: Egress | None,
+    ) -> tuple[list[str], dict[str, str]]:
+        """With a closed network, add the proxy and hide the keys. Raises `ConfigError`."""
+        if self.plan.network is None:
+            return [*prefix, *command], dict(variables)
+        from corral.cowboy.runner.network.launch import isolate_command
+
+        return isolate_command(self.plan.network, prefix, command, variables, egress)
 
     def confine(
         self, command: Sequence[str], search_path: str, directory: Path, grant: Grant
@@ -156,7 +193,10 @@ class Sandbox:
             raise ConfigError(f"sandbox: {program} is not visible inside", hint=hint)
         if done.returncode:
             cause = " ".join(done.stderr.decode(errors="replace").split())[:300]
-            raise ConfigError(f"sandbox: bubblewrap cannot start: {cause}", hint=_NAMESPACE_HINT)
+            hint = _NAMESPACE_HINT
+            if self.plan.network:
+                hint += ". isolate needs network namespaces too: see user.max_net_namespaces"
+            raise ConfigError(f"sandbox: bubblewrap cannot start: {cause}", hint=hint)
         # These raise if the rules or the instructions are unusable.
         self._read_rules()
         self._find_instructions()
@@ -169,6 +209,11 @@ class Sandbox:
         system_files.replace_passwd(layout, self._copies, self.plan.home, self.plan.user_home)
         system_files.replace_ssh_includes(layout, self._copies)
         system_files.replace_resolver(layout, self._copies)
+        if self.plan.network:
+            system_files.add_ssh_proxy(layout, self._copies)
+        if self.plan.network and grant.egress:
+            home = Path(os.path.realpath(self.plan.home))
+            imports.silence_agents(self._vendors, home, self._build_bare_prefix(home))
         self._add_imports(layout)
         arguments = build_arguments(layout, directory)
         return [self._find_bubblewrap(), "--setenv", "CORRAL_AGENT_PATH", search_path, *arguments]
@@ -176,8 +221,8 @@ class Sandbox:
     def build_layout(self, command: Sequence[str], search_path: str, grant: Grant) -> Layout:
         """Return what the command would see. Raises `ConfigError` and `OSError`."""
         plan = self.plan
-        layout = Layout()
-        changeable = self._list_changeable()
+        layout = Layout(is_offline=plan.network is not None)
+        changeable = self.list_changeable()
         programs: list[Path] = []
         for words in (command, *plan.helpers):
             programs += list_program_paths(words, search_path, changeable)
@@ -253,29 +298,36 @@ class Sandbox:
         """
         home = Path(os.path.realpath(self.plan.home))
         names = [vendor.rules_file for vendor in self._vendors if vendor.rules_file]
-        folders = [(home / name).parent for name in (*names, *self._list_instructions())]
+        texts: dict[str, bytes] = {}
+        if self.plan.network:
+            for vendor in self._vendors:
+                texts |= vendor.isolated_files
+        folders = [(home / name).parent for name in (*names, *texts, *self._list_instructions())]
         if not (folders and home.is_dir()):
             return
-        sources = {name: self._copies.store(text) for name, text in self._read_rules().items()}
+        texts |= self._read_rules()
+        sources = {name: self._copies.store(text) for name, text in texts.items()}
         sources |= self._find_instructions()
         overlays = {home / name: source for name, source in sources.items()}
         points = dict.fromkeys(folders, True)  # whether each mount point is a folder
         points |= {point: source.is_dir() for point, source in overlays.items()}
-        # The mount points are created in a sandbox that has only the home and the system.
-        bare = Layout({home: Access.WRITE})
-        bare.mounts |= dict.fromkeys(self._resolve(SYSTEM, bare, is_trusted=True), Access.READ)
-        prefix = [self._find_bubblewrap(), *build_arguments(bare, home)]
-        imports.prepare_mount_points(home, points, prefix)
+        imports.prepare_mount_points(home, points, self._build_bare_prefix(home))
         layout.fixed += [*folders, *sources.values()]
         layout.overlays |= overlays
+
+    def _build_bare_prefix(self, home: Path) -> list[str]:
+        """Corral writes into the home from a sandbox that has only that and the system."""
+        bare = Layout({home: Access.WRITE})
+        bare.mounts |= dict.fromkeys(self._resolve(SYSTEM, bare, is_trusted=True), Access.READ)
+        return [self._find_bubblewrap(), *build_arguments(bare, home)]
 
     def _can_change(self, path: Path) -> bool:
         """Whether the agent can write to the path, or to a link that leads there."""
         real, links = trace_links(path)
-        changeable = self._list_changeable()
+        changeable = self.list_changeable()
         return any(is_within(step, changeable) for step in (*links, real))
 
-    def _list_changeable(self) -> list[Path]:
+    def list_changeable(self) -> list[Path]:
         paths = (self.plan.home, *self.plan.writable, *self.plan.workplaces)
         return [Path(os.path.realpath(path)) for path in paths]
 
@@ -289,7 +341,7 @@ class Sandbox:
                 continue
             real, links = trace_links(path)
             for link in links:
-                if not is_trusted and is_within(link, self._list_changeable()):
+                if not is_trusted and is_within(link, self.list_changeable()):
                     raise ConfigError(
                         f"sandbox: {link} is a symbolic link that the agent could redirect",
                         hint="check where it leads, and name that path in the settings",

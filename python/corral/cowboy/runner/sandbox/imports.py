@@ -22,6 +22,7 @@ for name; do
         *) true >"$name" ;;
     esac
 done"""
+_REPLACE: Final = 'umask 077; mkdir -p "${1%/*}" && cat >"$1.new" && mv "$1.new" "$1"'
 
 
 def select_vendors(command: Sequence[str], *, is_acp: bool) -> tuple[str, ...]:
@@ -99,15 +100,7 @@ def prepare_mount_points(home: Path, points: Mapping[Path, bool], prefix: Sequen
         if not os.path.lexists(path)
     ]
     if missing:
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            subprocess.run(
-                [*prefix, "/bin/sh", "-c", _CREATE, "sh", *missing],
-                env={"PATH": f"{os.defpath}:/run/current-system/sw/bin"},
-                input=b"",
-                capture_output=True,
-                timeout=_TIMEOUT_S,
-                check=False,
-            )
+        _run_script(prefix, _CREATE, missing)
     for path, is_folder in ordered:
         mode = path.lstat().st_mode if os.path.lexists(path) else 0
         is_plain = stat.S_ISDIR(mode) if is_folder else stat.S_ISREG(mode)
@@ -116,3 +109,23 @@ def prepare_mount_points(home: Path, points: Mapping[Path, bool], prefix: Sequen
                 f"sandbox: {path} must be a plain {'folder' if is_folder else 'file'}",
                 hint="move it away; if it is missing, check the permissions and the free space",
             )
+
+
+def silence_agents(vendors: Sequence[Vendor], home: Path, prefix: Sequence[str]) -> None:
+    """Turn off an agent's own calls, where only its settings file can. `prefix` is as above."""
+    for vendor in vendors:
+        name = vendor.settings_file
+        if name and (text := vendor.isolate_settings(_read_own(home, name))):
+            _run_script(prefix, _REPLACE, [str(home / name)], text)
+
+
+def _run_script(prefix: Sequence[str], script: str, words: Sequence[str], text: str = "") -> None:
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        subprocess.run(
+            [*prefix, "/bin/sh", "-c", script, "sh", *words],
+            env={"PATH": f"{os.defpath}:/run/current-system/sw/bin"},
+            input=text.encode(),
+            capture_output=True,
+            timeout=_TIMEOUT_S,
+            check=False,
+        )

@@ -40,6 +40,7 @@ class Layout:
     fixed: list[Path] = field(default_factory=list)
     overlays: dict[Path, Path] = field(default_factory=dict)
     empty: list[Path] = field(default_factory=list)
+    is_offline: bool = False  # it has only a loopback of its own
 
     def find_access(self, path: Path) -> Access | None:
         for enclosing in (path, *path.parents):
@@ -54,6 +55,8 @@ def is_within(path: Path, folders: Iterable[Path]) -> bool:
 
 def build_arguments(layout: Layout, directory: Path) -> list[str]:
     words = list(_ISOLATION)
+    if layout.is_offline:
+        words.append("--unshare-net")
     for path, access in sorted(_add_fixed_folders(layout).items()):
         around = layout.find_access(path.parent)
         if access is Access.WRITE:

@@ -6,9 +6,12 @@ import os
 import pwd
 import re
 import shlex
+import sys
 from pathlib import Path
 from typing import Final
 
+from corral.cowboy.runner import network
+from corral.cowboy.runner.network.plan import PROXY_PORT
 from corral.cowboy.runner.sandbox.copies import Copies, read_if_possible
 from corral.cowboy.runner.sandbox.layout import VISIBLE, Access, Layout
 from corral.cowboy.runner.sandbox.programs import trace_links
@@ -16,6 +19,7 @@ from corral.cowboy.runner.sandbox.programs import trace_links
 PASSWD: Final = Path("/etc/passwd")
 RESOLVER: Final = Path("/etc/resolv.conf")
 SSH_CONFIG: Final = Path("/etc/ssh/ssh_config")
+VENDOR_SSH_CONFIG: Final = Path("/usr/etc/ssh/ssh_config")  # as on openSUSE
 SSH_KEY: Final = ".ssh/id_ed25519"
 _INCLUDE: Final = re.compile(r"^[ \t]*include[ \t=]+(.+)", re.IGNORECASE | re.MULTILINE)
 
@@ -55,6 +59,16 @@ def replace_ssh_includes(layout: Layout, copies: Copies) -> None:
             layout.overlays[path] = copies.store(content)
         includes = _list_includes(os.fsdecode(content))
         paths += [include for include in includes if include not in paths]
+
+
+def add_ssh_proxy(layout: Layout, copies: Copies) -> None:
+    """ssh ignores the proxy variables. This setting also holds under any `core.sshCommand`."""
+    script = Path(network.__file__).with_name("ssh_tunnel.py")
+    tunnel = shlex.join([sys.executable, "-IS", str(script), str(PROXY_PORT)]).replace("%", "%%")
+    for path in (SSH_CONFIG.resolve(), VENDOR_SSH_CONFIG):
+        if (content := read_if_possible(path)) is not None:
+            setting = os.fsencode(f"ProxyCommand {tunnel} %h %p\n")
+            layout.overlays[path] = copies.store(setting + content)
 
 
 def _list_includes(config: str) -> list[Path]:

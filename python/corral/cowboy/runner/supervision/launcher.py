@@ -39,6 +39,7 @@ class Launcher:
     ) -> None:
         self.store = store
         self.sandbox = sandbox
+        self.network = sandbox.plan.network if sandbox else None
         self.directory = directory
         self.limits = cgroup.LimitEvents.of_this_process()
         self._nofile_soft, self.nofile_hard = spawn.raise_nofile_limit()
@@ -72,8 +73,9 @@ class Launcher:
         """Fork a child that waits at its barrier. Raises `OSError` and leaves nothing behind."""
         cwd = cwd or self.directory
         if self.sandbox is not None and grant is not OUTSIDE:
-            search_path = os.fsdecode(environment.get(b"PATH", b""))
-            command = self.sandbox.confine(command, search_path, cwd or Path("/"), grant or Grant())
+            command, environment = self.sandbox.enclose(
+                command, environment, cwd or Path("/"), grant or Grant()
+            )
         path = None if self._root is None else self._root.create(record.token)
         child: spawn.Child | None = None
         try:

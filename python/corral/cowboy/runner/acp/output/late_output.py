@@ -62,6 +62,7 @@ class LateOutput:
         self._new_transcript = new_transcript
         self.transcript = new_transcript()
         self.turn_ended_s = 0.0
+        self.complete_message: Callable[[Transcript], None] = lambda _: None
         self._is_enabled = False
         self._marks_end = False
         self._route = Route()
@@ -215,6 +216,8 @@ class LateOutput:
 
     def post_transcript(self, transcript: Transcript) -> None:
         transcript.reload_secrets()
+        if transcript.has_answer:
+            self.complete_message(transcript)
         text, files = transcript.build_reply()
         result = RunResult(RunOutcome.COMPLETED, text.strip(), "", went=True)
         result = with_attachments(self._plan.output, result, files)

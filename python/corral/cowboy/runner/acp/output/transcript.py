@@ -240,7 +240,7 @@ class Transcript:
 
     def build_reply(self) -> tuple[bytes, list[Attachment]]:
         """Return the text and the files, within their limits. Overflow becomes a file."""
-        if self._is_quiet():
+        if self.is_quiet():
             return QUIET_REPLY.encode()[: self._rules.reply_max_bytes], []
         self._replace_text(self._secrets.redact(bytes(self.text)))
         whole = bytes(self.text)
@@ -284,7 +284,7 @@ class Transcript:
         text, files = self.build_reply()
         return close_fence(text.decode().strip()), files
 
-    def _is_quiet(self) -> bool:
+    def is_quiet(self) -> bool:
         """Whether the agent has only narrated its tool calls, and then found nothing to report."""
         has_more = self._has_notes or self.files or self._pending_links or self._file_notes
         if has_more or not (self.may_be_quiet and self._conclusion_start):

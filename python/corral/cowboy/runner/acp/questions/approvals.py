@@ -34,6 +34,7 @@ EVERY_TIME_WARNING = f"**yes {EVERY_TIME}** (even if its files change)"
 EVERY_TIME_OFFER = (
     f"**yes {EVERY_TIME}** (this command until this request ends, even if its files change)"
 )
+YES_OR_NO = (Choice("yes", "Yes", kind="allow_once"), Choice("no", "No", kind="reject_once"))
 _HEADING_OF_KIND = {"execute": "Run this?", "edit": "Make this change?"}
 
 
@@ -217,8 +218,10 @@ def format_question(
         attached = []
     if plan:
         tool_call = _remove_plan(tool_call, plan)
-    details, whole = tool_calls.describe(tool_call, cwd)
-    attached += whole
+    details = ""
+    if tool_call or not heading:  # a question of the runner's own may be about no call
+        details, whole = tool_calls.describe(tool_call, cwd)
+        attached += whole
     facts = facts or CommandFacts()
     heading = heading or _choose_heading(tool_call, has_plan=bool(plan))
     paragraphs = [shown_plan, f"{heading} {facts.warning}".rstrip(), details]

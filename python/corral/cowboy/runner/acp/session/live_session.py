@@ -42,6 +42,7 @@ class Session:
         self.settings = SessionSettings(
             connection.plan, workplace.channel, self.call, lambda: connection.vendor
         )
+        self.own_servers: list[object] = []  # MCP servers of Corral's, besides that for schedules
         self.commands = SlashCommands()
         self.cost_reported = asyncio.Event()
         self.replayed = 0  # updates that belonged to no prompt
@@ -181,7 +182,9 @@ class Session:
             self.cost_reported.set()
 
     def _create_opener(self, servers: list[object]) -> SessionOpener:
-        params = self._connection.vendor.describe_session(has_timers=self._connection.has_timers)
+        params = self._connection.vendor.describe_session(
+            self._plan.environment, has_timers=self._connection.has_timers
+        )
         params |= {"cwd": str(self._workplace.directory), "mcpServers": servers}
         return SessionOpener(
             call=self._connection.call,
@@ -227,7 +230,7 @@ class Session:
 
     def _describe_servers(self, schedules: ScheduleTool, transcript: Transcript) -> list[object]:
         offered = self._connection.read_capabilities("mcpCapabilities")
-        servers: list[object] = []
+        servers = list(self.own_servers)
         if self._plan.schedule_tool and SERVER_NAME not in self._plan.mcp_servers:
             servers.append(schedules.describe_server())
         for name in self._plan.mcp_servers:

@@ -10,10 +10,10 @@ import os
 import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from corral import __version__
 from corral.core.times.recurrence import FORMS, ONCE, Recurrence, parse_whole
 from corral.core.wire.schedule_requests import (
     CONTEXT_SUFFIX,
@@ -21,12 +21,11 @@ from corral.core.wire.schedule_requests import (
     SCHEDULE_REQUESTS_MAX,
     Context,
 )
+from corral.cowboy.runner.acp.tools import stdio_server
 
-VERSIONS: Final = ("2024-11-05", "2025-03-26", "2025-06-18", "2025-11-25")
+VERSIONS: Final = stdio_server.VERSIONS
 LAST_ZONE: Final = "Etc/GMT+12"  # without a context, assume the zone where "today" lasts longest
 ID_MAX_CHARS: Final = 100
-_PARSE_ERROR: Final = -32700
-_METHOD_NOT_FOUND: Final = -32601
 ACCEPTED: Final = (
     "Requested. It takes effect when you finish your reply. The user then gets a confirmation "
     "with the exact time, or the reason for a refusal."
@@ -87,33 +86,7 @@ TOOLS: Final = [
 
 
 def respond(message: Any, spool: Path) -> dict[str, Any] | None:
-    """Return the response to a message, or None if it needs none."""
-    if not isinstance(message, dict):
-        return _build_error(None, _PARSE_ERROR, "expected a JSON object")
-    if "id" not in message or "method" not in message:
-        return None
-    params = message["params"] if isinstance(message.get("params"), dict) else {}
-    result: dict[str, Any] = {}
-    match message["method"]:
-        case "initialize":
-            asked = params.get("protocolVersion")
-            result["protocolVersion"] = asked if asked in VERSIONS else VERSIONS[-1]
-            result["capabilities"] = {"tools": {}}
-            result["serverInfo"] = {"name": "corral", "version": __version__}
-        case "tools/list":
-            result["tools"] = TOOLS
-        case "tools/call":
-            text, refused = _call_tool(params.get("name"), params.get("arguments"), spool)
-            result = {"content": [{"type": "text", "text": text}], "isError": refused}
-        case "ping":
-            pass
-        case _:
-            return _build_error(message["id"], _METHOD_NOT_FOUND, "no such method")
-    return {"jsonrpc": "2.0", "id": message["id"], "result": result}
-
-
-def _build_error(request_id: object, code: int, text: str) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": request_id, "error": {"code": code, "message": text}}
+    return stdio_server.respond(message, TOOLS, partial(_call_tool, spool=spool))
 
 
 def _call_tool(name: object, arguments: Any, spool: Path) -> tuple[str, bool]:
@@ -204,14 +177,7 @@ def _check_rights(request: dict[str, Any], context: Context, earlier: Sequence[A
 
 
 def main() -> None:
-    for line in sys.stdin.buffer:
-        try:
-            message = json.loads(line) if line.strip() else {}
-        except (ValueError, RecursionError):
-            message = None
-        if response := respond(message, Path(sys.argv[1])):
-            sys.stdout.write(json.dumps(response) + "\n")
-            sys.stdout.flush()
+    stdio_server.serve(TOOLS, partial(_call_tool, spool=Path(sys.argv[1])))
 
 
 if __name__ == "__main__":

@@ -145,7 +145,9 @@ class FreshClone:
         bundle = scratch / "bundle"
 
         async def run_confined(*words: str) -> str:
-            return await self._git.run_in(scratch, *words, readable=[self._directory])
+            return await self._git.run_in(
+                scratch, *words, readable=[self._directory], connects=True
+            )
 
         try:
             self._create_scratch(scratch / ".git")

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.network.plan import Egress
 from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT, TOKEN_VARIABLE, AcpPlan
 from corral.cowboy.runner.sandbox.confinement import OUTSIDE, Grant
 from corral.cowboy.runner.supervision.launcher import Launcher
@@ -69,13 +70,15 @@ class Git:
         sandbox = self._launcher.sandbox
         return sandbox.list_hidden(folder) if sandbox else []
 
-    async def run_in(self, checkout: Path, *arguments: str, readable: Sequence[Path] = ()) -> str:
+    async def run_in(
+        self, checkout: Path, *arguments: str, readable: Sequence[Path] = (), connects: bool = False
+    ) -> str:
         """Run git in a clone that an agent has had, and whose configuration it may have written.
 
         `--git-dir` keeps git from using a repository further up, if this one is damaged.
         """
         command = ("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
-        grant = Grant([checkout], readable)
+        grant = Grant([checkout], readable, Egress(uses_keys=False) if connects else None)
         return await self.run(*command, variables=self._plan.environment, grant=grant)
 
     async def run(

@@ -1,0 +1,42 @@
+"""Find the servers of a project's remotes, in settings that no sandboxed agent can write."""
+
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from corral.cowboy.runner.acp.workspaces import git_settings
+from corral.cowboy.runner.network.hosts import Host, parse_host, parse_url
+from corral.cowboy.runner.sandbox.confinement import Sandbox
+from corral.cowboy.runner.sandbox.layout import is_within
+from corral.cowboy.runner.sandbox.programs import trace_links
+from corral.local.push_access import ask_git, parse_server, read_ssh_options
+
+
+def list_servers(repository: Path, variables: Mapping[str, str]) -> list[Host]:
+    servers = []
+    for url in dict.fromkeys(ask_git(variables, str(repository), "remote", "-v").split()):
+        if ssh := parse_server(url):
+            options = read_ssh_options(variables, ssh.host)
+            port = int(ssh.port or options.get("port", 22))
+            servers.append(parse_host(Host(options.get("hostname", ssh.host), port).authority))
+        else:
+            servers.append(parse_url(url))
+    return [server for server in dict.fromkeys(servers) if server]
+
+
+def is_changeable(
+    repository: Path, variables: Mapping[str, str], sandboxes: Sequence[Sandbox]
+) -> bool:
+    """Whether an agent can write any file from which git takes the repository's settings."""
+    listing = ask_git(variables, str(repository), *git_settings.LIST_SETTINGS, "--show-origin")
+    origins = {origin.removeprefix("file:") for origin in listing.split("\0")[1::3]}
+    steps: list[Path] = []
+    for origin in (".git", *origins):
+        real, links = trace_links(repository / origin)
+        steps += [real, *links]
+    for sandbox in sandboxes:
+        frozen = [Path(os.path.realpath(path)) for path in sandbox.plan.frozen]
+        writable = sandbox.list_changeable()
+        if any(is_within(step, writable) and not is_within(step, frozen) for step in steps):
+            return True
+    return False

@@ -1,0 +1,143 @@
+"""Plan the closed network of an agent with `isolate`, and say what it can still reach and read."""
+
+import contextlib
+import os
+import shlex
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from corral.core.diagnosis.findings import Finding, warning
+from corral.core.errors import CorralError
+from corral.core.http import proxies
+from corral.core.text import printable
+from corral.cowboy.providers import PROVIDERS
+from corral.cowboy.redaction import LOGIN_FILES, Secrets
+from corral.cowboy.runner.acp.tools import mcp
+from corral.cowboy.runner.network import apis, refusals
+from corral.cowboy.runner.network.hosts import Host, parse_entries, parse_url
+from corral.cowboy.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
+from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.cowboy.runner.sandbox.system_files import SSH_KEY
+from corral.cowboy.vendors.registry import find_command_vendor
+from corral.local import hints
+from corral.local.config import git_servers, key_copies
+from corral.local.stack.own_agent import INHERITED, OwnAgent
+
+DAY_S: Final = 86_400
+
+
+def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> OwnAgent:
+    """`plans` are those of all sandboxes in the deployment."""
+    plan = agent.plan_sandbox()
+    variables = agent.collect_variables()
+    hosts = parse_entries(agent.allowed_hosts)
+    for server in agent.runner.get("mcp_servers", {}).values():
+        if host := parse_url(server.get("url") or ""):
+            hosts.append(host)
+    hosts += _list_git_servers(name, agent, plans)
+    network = NetworkPlan(
+        records=plan.home,
+        hosts=tuple(map(str, dict.fromkeys(hosts))),
+        provider=find_command_vendor(agent.runner["command"]).provider,
+        may_ask=agent.ask_for_hosts and agent.runner.get("permissions") != "deny",
+    )
+    with contextlib.suppress(CorralError):  # the agent's own check reports it
+        closed = apis.find_reach(network, agent.runner["command"], variables).closed
+        network = replace(network, closed=tuple(map(str, dict.fromkeys(closed))))
+    # The proxy trusts these authorities, and so must the tools behind a proxy that inspects TLS.
+    named = ":".join(variables.get(variable, "") for variable in proxies.PATH_VARIABLES)
+    authorities = [Path(path) for path in named.split(":") if path.startswith("/")]
+    bundles = [path for path in authorities if os.path.isfile(path)]  # noqa: PTH113  never raises
+    plan = replace(agent.plan_sandbox(*bundles), frozen=(*plan.frozen, *authorities))
+    return replace(agent, sandbox_plan=replace(plan, network=network))
+
+
+def _list_git_servers(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> list[Host]:
+    sandboxes = [Sandbox(plan) for plan in plans]
+    variables = Sandbox(agent.plan_sandbox()).adapt_for_outside(os.environ)
+    listed = parse_entries(agent.allowed_hosts)
+    trusted = []
+    for project, settings in agent.runner.get("projects", {}).items():
+        path = Path(settings["path"])
+        with contextlib.suppress(CorralError, OSError):  # the project's own check reports it
+            servers = git_servers.list_servers(path, variables)
+            if not git_servers.is_changeable(path, variables, sandboxes):
+                trusted += servers
+            elif missing := [str(server) for server in servers if server not in listed]:
+                _note(
+                    f"warning: an agent can change the remotes of {project}, so {name} does not "
+                    f"get {', '.join(missing)} from them; if that is right, add --allow-host"
+                )
+    return trusted
+
+
+def announce_limits(name: str, agent: OwnAgent, directory: Path) -> None:
+    """Print what an isolated agent can reach and read. Raises `ConfigError`."""
+    plan = agent.sandbox_plan
+    if plan is None or plan.network is None:
+        return
+    variables = agent.collect_variables()
+    reach = apis.find_reach(plan.network, agent.runner["command"], variables)
+    lines = [f"Allowed hosts: {', '.join(map(str, reach.allowed)) or 'none'}."]
+    if agent.runner["kind"] == "acp" and plan.network.may_ask:
+        lines[0] += " It can ask in the chat for others."
+    for endpoint in reach.keyed:
+        host = apis.locate_host(endpoint)
+        lines.append(f"{endpoint.variable} stays outside, and goes only to {host}.")
+    closed = [host for host in parse_entries(plan.network.hosts) if host.is_listed(reach.closed)]
+    lines += [f"{host} stays closed, because it would accept any other key." for host in closed]
+    known = (*reach.allowed, *reach.closed)
+    if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
+        command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
+        lines.append(f"It has no key. To let it reach its vendor with a login: {command} --login")
+    if readable := list(_list_readable_secrets(agent, reach, variables)):
+        lines.append(f"It can still read: {'; '.join(readable)}.")
+    _note(f"{name} is isolated", *lines)
+
+
+def _list_readable_secrets(
+    agent: OwnAgent, reach: apis.Reach, variables: Mapping[str, str]
+) -> Iterator[str]:
+    plan = agent.plan_sandbox()
+    inside = {**variables, "HOME": str(plan.home)}
+    for login in LOGIN_FILES:
+        if os.path.lexists(path := login.locate_folder(inside) / login.name):
+            yield f"the login in {path}"
+    if os.path.lexists(plan.home / SSH_KEY):
+        yield "its SSH key"
+
+    hidden = {endpoint.variable for endpoint in reach.keyed}
+    harmless = {*INHERITED, *proxies.VARIABLES, *(one.url_variable for one in PROVIDERS.values())}
+    for name, value in agent.runner.get("environment", {}).items():
+        if not Secrets({name: value}).longest_bytes:
+            harmless.add(name)
+    if others := sorted(variables.keys() - hidden - harmless):
+        yield ", ".join(others)
+    for name, server in agent.runner.get("mcp_servers", {}).items():
+        if mcp.list_server_secrets(server) or Secrets({}, settings=server).longest_bytes:
+            yield f"the secrets of the MCP server {name}"
+    keys = {name: variables[name].strip() for name in sorted(hidden)}
+    yield from key_copies.describe_copies(plan, keys)
+
+
+def check_refusals(name: str, plan: SandboxPlan) -> list[Finding]:
+    if plan.network is None:
+        return []
+    log = plan.network.records.with_suffix(REFUSALS_SUFFIX)
+    allowed = parse_entries(plan.network.hosts)
+    refused = refusals.read_refusals(log, time.time() - DAY_S)
+    counts = Counter(refusals.shorten_host(host) for host in refused if host not in allowed)
+    if not counts:
+        return []
+    top = ", ".join(f"{host} ({count})" for host, count in counts.most_common(refusals.SHOWN_MAX))
+    hint = f"to allow a host, add it to agents.{name}.allowed_hosts, and restart"
+    return [warning(f"egress {name}", "egress_denied", f"denied in 24 hours: {top}", hint)]
+
+
+def _note(*lines: str) -> None:
+    print("up: " + "\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)

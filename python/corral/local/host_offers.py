@@ -1,0 +1,82 @@
+"""After `corral sandbox`, list the refused hosts, and offer to allow each."""
+
+import contextlib
+import socket
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from corral.core.http.proxies import find_proxy
+from corral.cowboy.runner.network.hosts import Host, is_public, parse_entries
+from corral.cowboy.runner.network.plan import NetworkPlan
+from corral.cowboy.runner.network.policy import resolve_host
+from corral.cowboy.runner.sandbox.confinement import SandboxPlan
+from corral.local import terminal
+from corral.local.config.file import add_allowed_hosts
+from corral.local.servers.redis import write_private
+
+OFFERS_MAX: Final = 30
+
+
+def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]) -> None:
+    """Raises `ConfigError`, `OSError` and `KeyboardInterrupt`."""
+    offered = []
+    for host in refused[:OFFERS_MAX]:
+        if objection := find_objection(host, network):
+            _note(f"refused {host}, which {objection}")
+        else:
+            _note(f"refused {host}")
+            offered.append(str(host))
+    if len(refused) > OFFERS_MAX:
+        _note(f"refused {len(refused) - OFFERS_MAX} more hosts")
+    if not offered:
+        return
+    if not terminal.has_terminal():
+        _note("to allow a host, repeat this in a terminal, or start the agent with --allow-host")
+        return
+
+    terminal.discard_input()  # the command may have made the terminal type an answer
+    name = network.records.name
+    chosen = [
+        host
+        for host in offered
+        if terminal.ask_yes_or_no(f"Always let {name} reach {host}? [y/N] ")
+    ]
+    if chosen:
+        _save_hosts(plan, network, chosen)
+        _note("your next command can reach them; the agent can after its restart")
+
+
+def find_objection(host: Host, network: NetworkPlan) -> str:
+    """An entry in the settings also opens a private address, so an offer needs a public one."""
+    if host.is_listed(parse_entries(network.closed)):
+        return "stays closed while the agent's key is hidden"
+    if not host.is_domain:
+        return "is no public name"
+    addresses = resolve_host(host)
+    if not (addresses or find_proxy(f"https://{host.authority}")):
+        return "has no address"
+    if not all(map(is_public, addresses)):
+        return "has a private address"
+    return "is this machine" if any(map(_is_own, addresses)) else ""
+
+
+def _is_own(address: str) -> bool:
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with contextlib.suppress(OSError), socket.socket(family) as probe:
+        probe.bind((address, 0))
+        return True
+    return False
+
+
+def _save_hosts(plan: SandboxPlan, network: NetworkPlan, hosts: Sequence[str]) -> None:
+    deployment: Path = network.records.parents[1]
+    add_allowed_hosts(deployment, network.records.name, hosts)
+    widened = replace(plan, network=replace(network, hosts=(*network.hosts, *hosts)))
+    write_private(network.records.with_suffix(".json"), widened.format_json())
+
+
+def _note(text: str) -> None:
+    print(f"sandbox: {text}", file=sys.stderr, flush=True)

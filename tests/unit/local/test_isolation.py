@@ -1,0 +1,103 @@
+"""The settings of `--isolate`, what its start says, and what `corral sandbox` offers."""
+
+import pytest
+
+from corral.core.errors import CorralError
+from corral.cowboy.runner.network.hosts import Host, parse_hosts
+from corral.cowboy.runner.network.refusals import append_refusal
+from corral.local import host_offers, sandbox, terminal
+from corral.local.config import isolation, sandboxes
+from tests.harness.agents.lab import write
+from tests.unit.cowboy.runner.turns.test_clones import run_script
+from tests.unit.local.test_sandbox import configure as configure  # noqa: PLC0414
+
+
+@pytest.fixture
+def start(configure, tmp_path):
+    (tmp_path / "up").mkdir()
+
+    def start(line):
+        configuration = configure(line)
+        configuration.store(save="--save" in line)
+        return configuration.description.agents["scout"]
+
+    return start
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("--isolate --no-sandbox -- cat", "cannot be combined"),
+        ("--sandbox --allow-host=a.org -- cat", "needs --isolate"),
+        ("--isolate --allow-host=https://a.org -- cat", "is not like"),
+        ("--isolate --allow-host=* -- cat", "is not like"),
+    ],
+)
+def test_unclear_settings_are_refused(configure, line, error):
+    with pytest.raises(CorralError, match=error):
+        configure(line)
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_isolation_lasts_until_it_is_turned_off(start, tmp_path, is_written):
+    if is_written:
+        table = 'command = ["cat"]\nisolate = true\nallowed_hosts = ["a.org"]'
+        write(tmp_path / "up/corral.toml", f"[agents.scout]\n{table}")
+    else:
+        start("--isolate --allow-host=a.org -- cat")
+    for line in ("", "-- rev", "--sandbox -- cat"):
+        assert start(line).sandbox_plan.network.hosts == ("a.org",)
+    assert "network" not in start("--no-isolate").sandbox_plan.format_json()
+    assert start("--no-sandbox").sandbox_plan is None
+
+
+def test_only_remotes_that_no_agent_can_write_are_allowed(start, tmp_path, capsys):
+    script = f"""for name in work/clone shared including; do
+            git init -q $name; git -C $name remote add origin https://${{name#*/}}.test/a; done
+        git -C work/clone remote add fork ssh://git@fork.test:2222/a
+        git config -f work/more remote.own.url git@planted.test:a
+        git -C including config include.path {tmp_path}/work/more"""
+    run_script(script, tmp_path)
+    write(tmp_path / "mcp.json", {"docs": {"url": "https://mcp.test:8443/mcp"}})
+    projects = "--project=a=clone --shared-project=b=~/shared --project=c=~/including"
+    agent = start(f"--isolate {projects} --mcp-config=~/mcp.json --acp -- cat")
+    assert agent.sandbox_plan.network.hosts == ("mcp.test:8443", "fork.test:2222", "clone.test")
+    assert "does not get shared.test" in capsys.readouterr().err
+
+
+def test_the_start_names_what_the_agent_can_still_read(start, tmp_path, capsys):
+    write(tmp_path / "keys", "OPENAI_API_KEY=the-real-key\nGH_TOKEN=another-secret")
+    agent = start("--isolate --allow-host=a.org --env-file=~/keys --preset=codex")
+    for name in (".codex/auth.json", ".ssh/id_ed25519"):
+        write(agent.sandbox_plan.home / name, "{}")
+    write(agent.sandbox_plan.home / "a/history", "export KEY=the-real-key")
+    capsys.readouterr()
+    isolation.announce_limits("scout", agent, tmp_path / "up")
+    assert capsys.readouterr().err.replace(str(agent.sandbox_plan.home), "~").splitlines()[1:] == [
+        "  Allowed hosts: a.org. It can ask in the chat for others.",
+        "  OPENAI_API_KEY stays outside, and goes only to api.openai.com.",
+        (
+            "  It can still read: the login in ~/.codex/auth.json; its SSH key; GH_TOKEN; "
+            "a copy of OPENAI_API_KEY in ~/a/history."
+        ),
+    ]
+
+
+@pytest.mark.parametrize("save", ["", "--save"])
+def test_only_public_hosts_are_offered_and_a_yes_is_saved(start, tmp_path, monkeypatch, save):
+    monkeypatch.setenv("OPENAI_API_KEY", "the-real-key")
+    plan = start(f"{save} --isolate --env=OPENAI_API_KEY -- cat").sandbox_plan
+    names = {"lan.test": ["192.168.0.2"], "own.test": ["127.0.0.1"], "unknown.test": []}
+    monkeypatch.setattr(host_offers, "resolve_host", lambda h: names.get(h.name, ["192.88.99.7"]))
+    monkeypatch.setattr(terminal, "has_terminal", lambda: True)
+    monkeypatch.setattr(terminal, "discard_input", lambda: None)
+    monkeypatch.setattr(terminal, "ask_yes_or_no", lambda question: "no.test" not in question)
+    refused = parse_hosts([*names, "localhost:22", "api.openai.com", "no.test", "yes.test"])
+    host_offers.offer_hosts(plan, plan.network, refused)
+    assert sandbox.read_plan(tmp_path / "up", None).network.hosts == ("yes.test",)
+    assert start("").allowed_hosts == ["yes.test"]
+
+    for name in ("yes.test", "no.test", "no.test"):
+        append_refusal(tmp_path / "up/homes/scout.refused", Host(name))
+    texts = [finding.text for finding in sandboxes.check_stored(tmp_path / "up")]
+    assert "denied in 24 hours: no.test (2)" in texts
