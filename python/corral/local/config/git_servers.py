@@ -17,7 +17,7 @@ def list_servers(repository: Path, variables: Mapping[str, str]) -> list[Host]:
     for url in dict.fromkeys(ask_git(variables, str(repository), "remote", "-v").split()):
         if ssh := parse_server(url):
             options = read_ssh_options(variables, ssh.host)
-            port = int(ssh.port or options.get("port", 22))
+            port = int(ssh.port or options.get("port", "22"))
             servers.append(parse_host(Host(options.get("hostname", ssh.host), port).authority))
         else:
             servers.append(parse_url(url))

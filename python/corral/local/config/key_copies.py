@@ -22,7 +22,7 @@ def describe_copies(plan: SandboxPlan, keys: Mapping[str, str]) -> list[str]:
     sought = {name: os.fsencode(key) for name, key in keys.items() if len(key) >= KEY_MIN_CHARS}
     if not sought:
         return []
-    copies = []
+    copies: list[str] = []
     deadline_s = time.monotonic() + SEARCH_MAX_S
     for path in _list_files(plan):
         if len(copies) >= COPIES_SHOWN_MAX or time.monotonic() > deadline_s:

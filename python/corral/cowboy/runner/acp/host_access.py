@@ -68,8 +68,6 @@ class HostAccess:
 
     async def follow_up(self, prompt: Prompt, request: PrepareRequest) -> str:
         """After the agent's turn, ask and give the prompt the answer. Return its stop reason."""
-        if prompt.is_cancelled or prompt.follow_up is not None:
-            return "end_turn"
         answer = await self._answer_requests(prompt)
         if answer and prompt.is_cancelled:
             return "cancelled"
@@ -78,6 +76,8 @@ class HostAccess:
         return "end_turn"
 
     async def _answer_requests(self, prompt: Prompt) -> str:
+        if prompt.is_cancelled or prompt.follow_up is not None:
+            return ""
         # The agent can write the file itself, so nothing that its tool has checked counts.
         requests = [as_object(request) for request in self._requests.collect()]
         wanted = parse_hosts([text for one in requests for text in as_list(one.get("hosts"))])
