@@ -4,11 +4,15 @@ import re
 
 import pytest
 
+from corral.cowboy.runner.acp.crashpoints import HOSTS_GRANTED
+from corral.cowboy.runner.network.plan import NetworkPlan
 from corral.local.servers.wait import until_true
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
-from tests.contract.agents import AgentChannel, house_with, lines, scripted
+from tests.contract.agents import AgentChannel, confine_runner, house_with, lines, scripted
 from tests.harness.armed import alive
 from tests.harness.inbound.boundaries import ACP
+from tests.unit.cowboy.runner.turns.conftest import STUB
+from tests.unit.cowboy.runner.turns.test_isolation import request_hosts
 
 
 def in_turn(points):
@@ -111,3 +115,18 @@ async def test_a_form_that_dies_with_the_runner_submits_nothing(tmp_path):
         (form,) = lines(tmp_path / "forms")
         assert '{"env": "production", "regions": ["us"]}' in form
         await assert_one_reply_each(house)
+
+
+async def test_a_yes_to_a_host_survives_the_runner(tmp_path):
+    runner = {"kind": "acp", "command": STUB}
+    async with house_with(runner, {RUNNER: in_turn([HOSTS_GRANTED])}) as house:
+        home = tmp_path / "home"
+        home.mkdir()
+        confine_runner(house, home, network=NetworkPlan(records=home))
+        await house.start()
+        chat = AgentChannel(house)
+        request = request_hosts("docs.example.org")
+        assert (await chat.answer(await chat.say(request), "yes")).outcome == "interrupted"
+        assert b"Allowed: `docs.example.org`" in (await chat.say(request)).content
+        assert (await AgentChannel(house).say(request)).outcome == "input_required"
+        assert house.kills() == [HOSTS_GRANTED]

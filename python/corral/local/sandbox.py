@@ -6,7 +6,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -21,6 +21,7 @@ from corral.cowboy.runner.supervision.processes import die_with_parent
 from corral.cowboy.vendors.registry import VENDORS
 from corral.local import hints, push_access
 from corral.local.config import sandboxes
+from corral.local.host_offers import offer_hosts
 from corral.local.lookup import find_deployment
 from corral.local.servers.redis import write_private
 from corral.local.stack.own_agent import INHERITED
@@ -70,23 +71,24 @@ def execute_inside(plan: SandboxPlan, command: Sequence[str], *, logs_in: bool =
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}
     variables |= sandbox.default_variables | sandbox.variables | LOGIN_VARIABLES
-    network = plan.network
-    if network is None:
-        os.execve(prefix[0], [*prefix, *command], variables)
+    if network := plan.network:
+        log = network.records.with_suffix(f"{REFUSALS_SUFFIX}-{os.getpid()}")
+        egress = Egress(refused=log, uses_keys=False, logs_in=logs_in)
+        status = _run_command(*sandbox.isolate(prefix, command, variables, egress))
+        if logs_in and status == 0:
+            write_private(network.records.with_suffix(LOGIN_SUFFIX), "")
+        with contextlib.suppress(KeyboardInterrupt):
+            offer_hosts(plan, network, take_refusals(log))
+        sys.exit(status)
+    os.execve(prefix[0], [*prefix, *command], variables)
 
-    from corral.local.host_offers import offer_hosts
 
-    log = network.records.with_suffix(f"{REFUSALS_SUFFIX}-{os.getpid()}")
-    egress = Egress(refused=log, uses_keys=False, logs_in=logs_in)
-    command, variables = sandbox.isolate(prefix, command, variables, egress)
+def _run_command(command: Sequence[str], variables: Mapping[str, str]) -> int:
+    """Return the exit status, as a shell reports it."""
     status = INTERRUPTED
     with contextlib.suppress(KeyboardInterrupt):
         status = subprocess.call(command, env=variables, preexec_fn=die_with_parent)
-    if logs_in and status == 0:
-        write_private(network.records.with_suffix(LOGIN_SUFFIX), "")
-    with contextlib.suppress(KeyboardInterrupt):
-        offer_hosts(plan, network, take_refusals(log))
-    sys.exit(status if status >= 0 else 128 - status)
+    return status if status >= 0 else 128 - status
 
 
 def main(argv: Sequence[str]) -> int:

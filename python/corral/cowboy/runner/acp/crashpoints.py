@@ -15,4 +15,6 @@ CLONED = register("runner.acp.cloned", "the checkout is complete; the choice is 
 HANDED_OVER = register("runner.acp.handed_over", "a clone has a new holder, who was not told")
 PROJECT_CHOSEN = register("runner.acp.project.chosen", "a project is stored; no result is held")
 UPLOADING = register("runner.acp.uploading", "an upload is recorded, but not in its folder")
-HOSTS_GRANTED = register("network.hosts.granted", "a yes to hosts is stored; the agent was not told")
+HOSTS_GRANTED = register(
+    "network.hosts.granted", "a yes to hosts is stored; the agent was not told"
+)
