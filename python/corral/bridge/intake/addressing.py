@@ -196,16 +196,21 @@ async def _resolve_cancel(batch: Batch, cancel: Cancel) -> list[Cancel]:
     if event["type"] != "m.room.message":
         return [cancel]
     message = events.parse_message(event, cancel.position)
+    links = await batch.get_links(cancel.room_id)
+    # The agents that the target leads to, each with its conversation.
+    keys = {link.ghost: link.context_key for link in links if link.event_id == cancel.target}
 
     def add_reply(ghost: str, *, any_agent: bool) -> Cancel:
-        reply = RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, message.to(ghost, CANCEL_WORD))
+        command = replace(message.to(ghost, CANCEL_WORD), context_key=keys.get(ghost))
+        reply = RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, command)
         return replace(cancel, otherwise=replace(reply, any_agent=any_agent))
 
     ghosts = [link.ghost for link in await batch.list_open_requests(cancel.room_id, cancel.sender)]
     ghosts += await batch.list_usable_agents(cancel.room_id, cancel.sender)
     users = mentions.find(message.content, message.body, batch.ghosts).users
     if not users:
-        return [add_reply(ghosts[0], any_agent=True) if ghosts else cancel]
+        ghosts = [ghost for ghost in ghosts if ghost in keys] or ghosts
+        return [add_reply(ghosts[0], any_agent=len(keys) != 1) if ghosts else cancel]
     cancels = []
     for user in users:
         ghost = batch.ghosts.by_user[user]

@@ -1,6 +1,7 @@
 """Store, start and drop the jobs that retry a failed request without its sender."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
@@ -9,7 +10,7 @@ from corral.bridge.chat.retry_choice import NO_REQUESTS
 from corral.bridge.chat.retry_policy import LATE, LATE_MAX, Event
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
-from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
+from corral.bridge.incoming import Mention, NoticeKind, RoomNotice, pack_attachments
 from corral.bridge.ledger import kinds
 from corral.core.chat.commands import COMMANDS
 from corral.core.sqlfiles import load_sql
@@ -106,6 +107,14 @@ async def enqueue(connection: Connection, retries: Sequence[Any], request: Menti
         if follower["failed_job"] in request.retry_with:
             cause = f"job {job_id} has its message"
             await connection.execute(SQL["end"], follower["job_id"], Reason.MERGED, cause)
+
+
+async def explain_late_edit(connection: Connection, notice: RoomNotice) -> RoomNotice:
+    """During an outage, the sender cannot see whether a retry runs or waits."""
+    if not await connection.fetchval(SQL["is_running"], notice.reply_to, notice.ghost):
+        return notice
+    text = "Your edit came too late for the running attempt. It applies only if that is retried."
+    return replace(notice, body=text)
 
 
 async def accept_edit(connection: Connection, message: Mention) -> bool:

@@ -266,7 +266,7 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
     if is_applied or await automatic_retries.accept_edit(connection, request):
         plan.edited.append((job_id, edit.event_id))
     elif edit.otherwise:
-        plan.notices.append(edit.otherwise)
+        plan.notices.append(await automatic_retries.explain_late_edit(connection, edit.otherwise))
 
 
 async def _end_conversation(

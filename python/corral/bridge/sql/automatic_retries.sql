@@ -140,6 +140,10 @@ UPDATE bridge_delegations
    SET continue_at = NULL, resolved_at = NULL, resolved_by = NULL, resolved_note = NULL
  WHERE job_id = $1;
 
+-- name: is_running
+SELECT true FROM bridge_delegations
+ WHERE terminal_at IS NULL AND failed_job IS NOT NULL AND $1 = ANY (retry_events) AND ghost = $2;
+
 -- name: accept_edit
 -- The message $1 to agent $2 from sender $3. The new generation fences a read of the old text.
 -- A job that is posting its notice keeps its worker.

@@ -217,6 +217,15 @@ async def test_a_retry_yields_to_a_later_mode(chat):
     assert chat.agent.sends[-1].chat.mode_changed
 
 
+async def test_an_edit_during_a_retry_gets_a_true_notice(chat):
+    await chat.start()
+    request = await fail(chat, "fail outage,ask")
+    await chat.ledger.execute(DUE)
+    await chat.wait_for_question()
+    await chat.write("* test", room=DIRECT, **edit(request, "test"))
+    await chat.wait_for_post("too late for the running attempt", DIRECT)
+
+
 async def delete(chat, request):
     event = chat.server.add(DIRECT, ALICE, "m.room.redaction", {"redacts": request})
     await chat.deliver(event | {"redacts": request})
