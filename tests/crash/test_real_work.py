@@ -224,10 +224,11 @@ async def test_a_subagents_usage_limit_is_a_failure(chain, chat):
     await until_true(lambda: chain.lab.tool_results()[earlier:], PATIENCE_S, "the parent's reply")
     with chain.lab.usage_limit(time.time() + 3600):
         (chain.lab.work / "limited.go").touch()
-        await chat.final("limit is reached")
+        await chat.final("I will continue at")
     assert (await chat.final("I will push"))["body"] == "I will push"
+    await chat.ask("!stop")
+    await chat.sees("Canceled by")
     assert await chat.command("!status") == "No open requests in this room."
-    await chat.command("!stop")
 
 
 @pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
@@ -237,7 +238,8 @@ async def test_a_kill_between_two_calls_is_retried(chain, chat, victim):
     await until_true(lambda: list(marks.glob("work-*/*/*.settled.txt")), PATIENCE_S, "the mark")
     await chain.kill_part(victim)
     await chat.sees("I will continue")
-    await chat.command("!stop")
+    await chat.ask("!stop")
+    await chat.person.until(lambda: chat.posts("Canceled") + chat.posts("was stopped"), "the stop")
 
 
 @pytest.mark.parametrize("kind", [in_background, in_subagent])

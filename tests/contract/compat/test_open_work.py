@@ -13,6 +13,7 @@ import pytest
 from corral.cowboy.runner.handoff.commands import NO_OFFER
 from corral.local.servers import wait
 from tests.contract.bridge.ledger.test_automatic_retries import DUE as RETRY_DUE
+from tests.contract.bridge.ledger.test_automatic_retries import WAITING
 from tests.contract.bridge.ledger.test_timed_retries import DUE
 from tests.contract.compat.releases import list_since
 from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
@@ -88,7 +89,7 @@ class Service:
         statement = f"{make_due} AND room_id = $1 RETURNING true"
         assert await self.query(statement, self.chats[name].room)
         await wait.until_true(lambda: self.count_runs(name) == 2, WAIT_S, "the continuation")
-        await self.wait_for_open_jobs(0)
+        await self.wait_for_open_jobs(1)  # the automatic retry fails again, and waits
 
     def check_health(self):
         assert self.user.run("doctor").stdout.endswith(" 0 failed\n")
@@ -238,6 +239,9 @@ async def test_waiting_retries_cross_both_ways(release, shell):
             await service.continue_now("automatic", RETRY_DUE)
             await service.continue_now("timed", DUE)
             await leave_continuations(service, ["rolled-back", "cancelled"])
+            await wait.until_async(
+                lambda: service.query(f"SELECT ({WAITING}) = 3"), WAIT_S, "retries"
+            )
             await ask(service.chats["cancelled"], "!stop", "Canceled by")
 
         roll_back(shell, release)
