@@ -39,11 +39,13 @@ def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]
 
     terminal.discard_input()  # the command may have made the terminal type an answer
     name = network.records.name
-    chosen = [
-        host
-        for host in offered
-        if terminal.ask_yes_or_no(f"Always let {name} reach {host}? [y/N] ")
-    ]
+    chosen = []
+    for entry in offered:
+        try:
+            if terminal.ask_yes_or_no(f"Always let {name} reach {entry}? [y/N] "):
+                chosen.append(entry)
+        except KeyboardInterrupt:  # the earlier answers count
+            break
     if chosen:
         _save_hosts(plan, network, chosen)
         _note("your next command can reach them; the agent can after its restart")

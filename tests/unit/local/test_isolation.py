@@ -1,5 +1,7 @@
 """The settings of `--isolate`, what its start says, and what `corral sandbox` offers."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from corral.core.errors import CorralError
@@ -101,3 +103,21 @@ def test_only_public_hosts_are_offered_and_a_yes_is_saved(start, tmp_path, monke
         append_refusal(tmp_path / "up/homes/scout.refused", Host(name))
     texts = [finding.text for finding in sandboxes.check_stored(tmp_path / "up")]
     assert "denied in 24 hours: no.test (2)" in texts
+
+
+@pytest.mark.parametrize(("first", "later"), [("", ""), ("", "--save"), ("--save", "")])
+def test_a_yes_outlasts_ctrl_c_and_the_flags_of_later_starts(start, monkeypatch, first, later):
+    plan = start(f"{first} --isolate --allow-host=a.org -- cat").sandbox_plan
+    monkeypatch.setattr(host_offers, "find_objection", lambda *_: "")
+    monkeypatch.setattr(host_offers, "terminal", typist := Mock())
+    typist.ask_yes_or_no.side_effect = [True, KeyboardInterrupt]
+    host_offers.offer_hosts(plan, plan.network, [Host("yes.test"), Host("no.test")])
+    for host in ("a.org", "b.org"):
+        agent = start(f"{later} --isolate --allow-host={host} -- cat")
+        assert agent.allowed_hosts == [host, "yes.test"]
+
+
+def test_the_start_names_a_port_that_cannot_be_relayed(start, tmp_path, capsys):
+    agent = start("--isolate --allow-host=localhost:22 --model-url=http://localhost --model=a")
+    isolation.announce_limits("scout", agent, tmp_path / "up")
+    assert "\n  localhost:80 cannot have that port inside" in capsys.readouterr().err

@@ -334,6 +334,8 @@ def _patch_agent(
         if given.sandbox is None and not getattr(given, "isolate", None):
             _note("the agent keeps its sandbox; --no-sandbox ends it")
     named = flags.patch_settings(table, given, merges=amends or not file.generated)
+    if "allowed_hosts" in named and (file.generated or not amends):  # otherwise `_combine` does it
+        _keep_saved_hosts(old, table, name, file.path, given.dir)
     # Tell the user which saved keys a new program inherits.
     named |= {*program, *own_agent.SANDBOX_KEYS, *agents.BRIDGE_KEYS}
     if table.get("working_directory") == str(Path.cwd()):
@@ -342,6 +344,16 @@ def _patch_agent(
     if program and kept:
         _note(f"agents.{name} keeps {', '.join(kept)} from {file.path}")
     return table
+
+
+def _keep_saved_hosts(old: Tables, table: Tables, name: str, path: Path, directory: Path) -> None:
+    """--allow-host replaces the hosts of earlier flags, but none from `corral sandbox`."""
+    setting = f"agents.{name}.allowed_hosts"
+    from_flags = hand_edits.read_flag_lists(directory).get(setting, [])
+    named = [*from_flags, *table["allowed_hosts"]]
+    if kept := [host for host in old.get("allowed_hosts", ()) if host not in named]:
+        table["allowed_hosts"] += kept
+        _note(f"{setting} keeps {', '.join(kept)}; to remove an entry, edit {path}")
 
 
 def _patch_matrix_tables(

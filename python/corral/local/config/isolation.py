@@ -18,7 +18,7 @@ from corral.core.text import printable
 from corral.cowboy.providers import PROVIDERS
 from corral.cowboy.redaction import LOGIN_FILES, Secrets
 from corral.cowboy.runner.acp.tools import mcp
-from corral.cowboy.runner.network import apis, refusals
+from corral.cowboy.runner.network import apis, launch, refusals
 from corral.cowboy.runner.network.hosts import Host, parse_entries, parse_url
 from corral.cowboy.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
@@ -91,6 +91,11 @@ def announce_limits(name: str, agent: OwnAgent, directory: Path) -> None:
         lines.append(f"{endpoint.variable} stays outside, and goes only to {host}.")
     closed = [host for host in parse_entries(plan.network.hosts) if host.is_listed(reach.closed)]
     lines += [f"{host} stays closed, because it would accept any other key." for host in closed]
+    lines += [
+        f"{host} cannot have that port inside, so only ssh and clients without NO_PROXY reach it."
+        for host in reach.allowed
+        if host.is_localhost and not launch.can_keep_port(host)
+    ]
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
         command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"

@@ -46,7 +46,8 @@ class HostAccess:
         self._questions = questions
         self._secrets = secrets
         self._requests = RequestFile(channel.directory / ".corral.hosts")
-        self._asked: set[Host] = set()  # during this request
+        self._asked: set[Host] = set()  # during this request, and not granted
+        self._refused: list[Host] = []  # taken from the proxy's list, and not yet named
         self._unasked_count = 0
 
     def describe_server(self) -> dict[str, object]:
@@ -97,15 +98,22 @@ class HostAccess:
             record = {"hosts": [str(host) for host in (*granted, *new)]}
             self._channel.write_record(HOSTS_RECORD, record, flush=True)
             crashpoint(crashpoints.HOSTS_GRANTED)
+            self._refused = self._take_unasked()
+            self._asked.difference_update(new)  # a refusal from now on is news
             missing = [host for host in missing if host not in new]
         return _format_answer(wanted, missing)
 
     def name_refusals(self, transcript: Transcript) -> None:
         """Add a line about refused hosts for which the agent has not asked."""
-        refused = refusals.take_refusals(self._channel.locate_record(REFUSED_RECORD))
-        unasked = [host for host in refused if host not in self._asked]
+        unasked = self._take_unasked()
         if unasked and not transcript.is_quiet():
-            transcript.add_paragraph(refusals.describe_refusals(unasked))
+            transcript.add_paragraph(refusals.describe_refusals(unasked, self._read_granted()))
+
+    def _take_unasked(self) -> list[Host]:
+        recent = refusals.take_refusals(self._channel.locate_record(REFUSED_RECORD))
+        refused = dict.fromkeys([*self._refused, *recent])
+        self._refused = []
+        return [host for host in refused if host not in self._asked]
 
     def _read_granted(self) -> list[Host]:
         return parse_hosts(self._channel.read_record(HOSTS_RECORD).get("hosts"))

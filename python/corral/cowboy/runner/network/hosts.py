@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 HTTPS_PORT: Final = 443
 NAME_MAX_CHARS: Final = 253
 LOCALHOST: Final = "localhost"
+LOCAL_NAMES: Final = (LOCALHOST, "127.0.0.1", "0.0.0.0", "::1")  # noqa: S104  nothing binds them
 _LABEL: Final = r"[a-z0-9][a-z0-9-]{0,62}"
 _HOST: Final = re.compile(
     rf"(?:((?:\*\.)?{_LABEL}(?:\.{_LABEL})*)\.?|\[([0-9a-f:.]+)\])(?::([1-9][0-9]{{0,4}}))?"
@@ -33,7 +34,7 @@ class Host(NamedTuple):
 
     @property
     def is_localhost(self) -> bool:
-        return self.name in (LOCALHOST, "127.0.0.1", "::1")
+        return self.name in LOCAL_NAMES
 
     @property
     def is_domain(self) -> bool:

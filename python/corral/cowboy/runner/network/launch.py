@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from corral.core.http import proxies
 from corral.cowboy.providers import PROVIDERS, Endpoint
 from corral.cowboy.runner.network import apis
-from corral.cowboy.runner.network.hosts import Host
+from corral.cowboy.runner.network.hosts import LOCAL_NAMES, Host
 from corral.cowboy.runner.network.plan import PROXY_PORT, REFUSALS_SUFFIX, Egress, NetworkPlan
 from corral.cowboy.runner.network.spec import SPEC_VARIABLE, Route, Spec
 from corral.cowboy.runner.python_command import build_python_command
@@ -41,7 +41,7 @@ def isolate_command(
         return [*prefix, *command], inside
 
     keyed = reach.keyed if egress.uses_keys else []
-    relays = {host.port: host for host in reach.allowed if _can_keep_port(host)}
+    relays = {host.port: host for host in reach.allowed if can_keep_port(host)}
     routes = _plan_routes(keyed, variables, taken=set(relays))
     command = _direct_to_routes(routes, command, inside)
     inside |= _describe_proxy(inside)
@@ -65,7 +65,7 @@ def isolate_command(
     return [*proxy, *prefix, *listeners, *command], inside | {SPEC_VARIABLE: json.dumps(spec)}
 
 
-def _can_keep_port(host: Host) -> bool:
+def can_keep_port(host: Host) -> bool:
     """Whether the sandbox can have this server on the same port of its own loopback."""
     return host.is_localhost and host.port >= UNPRIVILEGED_PORT_MIN and host.port != PROXY_PORT
 
@@ -74,7 +74,7 @@ def _plan_routes(
     keyed: Sequence[Endpoint], variables: Mapping[str, str], taken: set[int]
 ) -> list[Route]:
     hosts = [apis.locate_host(endpoint) for endpoint in keyed]
-    ports = {host: host.port for host in hosts if _can_keep_port(host)}
+    ports = {host: host.port for host in hosts if can_keep_port(host)}
     taken = taken | set(ports.values())
     free = (port for port in itertools.count(PROXY_PORT + 1) if port not in taken)
     routes = []
@@ -115,7 +115,7 @@ def _direct_to_routes(
 
 def _describe_proxy(inside: Mapping[str, str]) -> dict[str, str]:
     url = f"http://127.0.0.1:{PROXY_PORT}"
-    own = "localhost,127.0.0.1,0.0.0.0,::1"
+    own = ",".join(LOCAL_NAMES)
     variables = {"HTTP_PROXY": url, "HTTPS_PROXY": url, "NO_PROXY": own}
     variables |= {name.lower(): value for name, value in variables.items()}
     java = [inside.get("JAVA_TOOL_OPTIONS", "")]

@@ -29,10 +29,10 @@ def main() -> None:
     sockets = []
     with ours:
         for _ in ports:
-            descriptors = socket.recv_fds(ours, 1, 1)[1]
+            descriptors = socket.recv_fds(ours, 1, 2)[1]
+            if not descriptors:  # the sandbox has failed, and says why
+                waiter.join()
             sockets += [socket.socket(fileno=descriptor) for descriptor in descriptors]
-    if len(sockets) < len(ports):  # the sandbox has failed, and says why
-        waiter.join()
     if not spec["routes"]:  # many commands never connect, and need not pay for the import
         select.select(sockets, [], [])
     from corral.cowboy.runner.network.proxy import run_proxy

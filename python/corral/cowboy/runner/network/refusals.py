@@ -50,11 +50,13 @@ def shorten_host(host: Host) -> str:
     return text if len(text) <= SHOWN_MAX_CHARS else f"…{text[-SHOWN_MAX_CHARS:]}"
 
 
-def describe_refusals(refused: Sequence[Host]) -> str:
+def describe_refusals(refused: Sequence[Host], granted: Sequence[Host] = ()) -> str:
     """Return the line for a reply. As code, the agent's names become no links."""
     if not refused:
         return ""
     names = ", ".join(f"`{shorten_host(host)}`" for host in refused[:SHOWN_MAX])
     if len(refused) > SHOWN_MAX:
         names += f" and {len(refused) - SHOWN_MAX} more"
+    if any(host in granted for host in refused):
+        return f"(The sandbox refused {names}. Only the operator can allow a private address.)"
     return f"(The sandbox refused {names}.)"

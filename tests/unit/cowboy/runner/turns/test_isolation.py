@@ -3,11 +3,14 @@
 import json
 import os
 import signal
+import socket
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from corral.cowboy.runner.network import refusals
+from corral.cowboy.runner.network.hosts import Host
 from corral.cowboy.runner.network.plan import PROXY_PORT, NetworkPlan
 from corral.cowboy.runner.protocol import Clones, ListClones
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
@@ -20,7 +23,7 @@ from tests.unit.cowboy.runner.turns.test_stops import is_alive
 
 KEY = "the-real-key-1234"
 # `send PORT REQUEST_LINE HEADER…` prints the status line.
-SEND = r"""exec 3<>/dev/tcp/127.0.0.1/$1 || { echo unreachable; exit; }
+SEND = r"""exec 3<>/dev/tcp/${TO:-127.0.0.1}/$1 || { echo unreachable; exit; }
 printf '%s\r\n' "$2 HTTP/1.1" 'Host: any' "${@:3}" '' >&3; head -n1 <&3"""
 
 
@@ -93,6 +96,21 @@ async def test_a_port_of_the_machine_needs_its_entry(runner, isolate, server, is
     assert direct == ("HTTP/1.1 200 OK" if is_allowed else "unreachable")
     assert (f"refused `{host}`" in await runner.say(connect(host))) != is_allowed
     assert await runner.say("next") == "next"
+
+
+async def test_a_relayed_port_has_each_address_of_localhost(runner, isolate, server):
+    await isolate({"hosts": (f"0.0.0.0:{server.port}",)})  # as model servers print it
+    for address in ("0", "::1" if socket.has_dualstack_ipv6() else "localhost"):
+        assert "200 OK" in await runner.say(f"sh TO={address} bash send {server.port} 'GET /'")
+
+
+async def test_a_host_that_is_refused_despite_a_yes_is_explained(runner, isolate, monkeypatch):
+    logs = [[Host("docs.test"), Host("lan.test"), Host("other.test")], [Host("lan.test")]]
+    await isolate()
+    question = await runner.run(request_hosts("docs.test", "lan.test"))
+    monkeypatch.setattr(refusals, "take_refusals", lambda _: logs.pop(0) if logs else [])
+    reply = (await runner.answer(question, "yes")).reply.decode()
+    assert "refused `other.test`, `lan.test`. Only the operator can allow a private" in reply
 
 
 async def test_only_its_senders_yes_grants_a_host_and_only_there(runner, isolate, tmp_path):
