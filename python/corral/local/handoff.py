@@ -15,9 +15,10 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.settings import load
 from corral.core.text import printable
+from corral.cowboy.runner.acp.workspaces.repository import find_worktree
 from corral.cowboy.vendors.default import Vendor
 from corral.cowboy.vendors.registry import VENDORS, find_vendor
-from corral.cowboy.vendors.session_files import SESSION_ID
+from corral.cowboy.vendors.session_files import SESSION_ID, TURN_BYTES, read_entries
 from corral.local import terminal
 from corral.local.config import advice
 from corral.local.config.description import USER
@@ -30,6 +31,10 @@ SHARED_HOME: Final = (
     "handoff: warning: other people may use {agent}, and they share its home.\n"
     "  They could have it read this session."
 )
+SHARED_FOLDER: Final = (
+    "Sharing it lets everybody who may use {agent} read and change your own files and branch\n"
+    "there, without a clone, and not only for this hand-off. A chat that has a clone keeps it.\n"
+)
 
 
 @dataclass(frozen=True)
@@ -39,6 +44,14 @@ class Session(dialogue.Entry):
     def list_files(self) -> Sequence[Path]:
         root = self.vendor.locate_sessions(os.environ)
         return self.vendor.list_session_files(root, self.id)
+
+    def find_current_folder(self) -> Path:
+        """Return `folder`, unless the session has entered or left a worktree since."""
+        last = self.folder
+        for file in self.list_files()[:1]:
+            for entry in read_entries(file, tail=True, max_bytes=TURN_BYTES):
+                last = Path(str(entry.get("cwd") or last))
+        return self.folder if find_worktree(last) == find_worktree(self.folder) else last
 
 
 def list_sessions(agents: list[Runner], folder: Path | None) -> list[Session]:
@@ -106,9 +119,10 @@ def _check_folder(runner: Runner, folder: Path) -> None:
     if missing := runner.ask("check", folder=str(folder)):
         keys = ("agents", runner.agent, "projects", missing["project"])
         project = {"path": missing["path"], "checkout": "shared"}
+        change = advice.describe_change(find_path(runner.deployment), keys, project)
         raise UsageError(
             f"{printable(folder)} is not a folder that {runner.agent} shares with you",
-            hint=advice.describe_change(find_path(runner.deployment), keys, project),
+            hint=SHARED_FOLDER.format(agent=runner.agent) + change,
         )
 
 
@@ -175,19 +189,23 @@ def offer_session(argv: Sequence[str]) -> int:
         is_sole_user=is_sole_user,
         session_id=entry.id,
         title=entry.read_title()[:TITLE_MAX_CHARS],
-        folder=str(entry.folder),
+        folder=str(entry.find_current_folder()),
         root=str(entry.vendor.locate_sessions(os.environ).resolve()),
     )
     by_hand = f"send !handoff to {agent} in a direct chat"
     if bridge is None:
         print(f"The offer to {person} is stored. To see it, {by_hand}.")
         return 0
-    is_posted = with_ledger(partial(offers.post_offer, agent, person, stored["notice"]))
-    if is_posted is False:
+    notice = stored["notice"]
+    room = with_ledger(partial(offers.post_offer, agent, person, notice, url=bridge.local_url))
+    if room is None:
+        print(f"The offer is queued for {person}. Send !handoff accept in a direct chat.")
+        return 0
+    if not room:
         problem = f"{agent} has no direct chat with {person} in which it can post"
         raise UnavailableError(problem, hint=f"the offer is stored: {by_hand}")
-    state = "Offered in" if is_posted else "The offer is queued for"
-    print(f"{state} the direct chat of {person}. Send !handoff accept there.")
+    print(f"Offered in the room {printable(room)} to {person}.")
+    print(f"Reply accept there, or send !handoff accept in any direct chat with {agent}.")
     return 0
 
 

@@ -1,7 +1,7 @@
 """The endpoint through which a listing has the names of its rooms copied into the ledger.
 
-It needs no token. It takes only the ids of stored jobs, schedules and webhooks, and its response
-is empty: the listing reads the names from the ledger, where they also outlast an outage.
+It needs no token. It takes only the ids of stored jobs, schedules, offers and webhooks. Its
+response is empty: the listing reads the names from the ledger, where they also outlast an outage.
 """
 
 import asyncio

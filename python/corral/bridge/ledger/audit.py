@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable
 
 from corral.bridge.ledger.admission_plan import Plan
-from corral.bridge.ledger.jobs import Job
+from corral.bridge.ledger.jobs import Control, Job
 from corral.core import logs
 
 _log = logs.get("bridge.audit")
@@ -78,6 +78,19 @@ def log_call(job: Job, what: str, message_id: str) -> None:
         agent=job.ghost,
         message_id=message_id,
         attempt=job.attempts,
+    )
+
+
+def log_answer(job: Job, answer: Control, question_event_id: str | None) -> None:
+    """Log an answer that counts, before it is passed on."""
+    _log.info(
+        "question answered",
+        job_id=job.job_id,
+        room_id=job.room_id,
+        agent=job.ghost,
+        by=answer.sender,
+        event_id=answer.source_event,
+        question_event_id=question_event_id,
     )
 
 

@@ -7,6 +7,14 @@ from corral.bridge import wait_causes
 from corral.bridge.domain import ControlKind, ControlState, Origin, Reason, State
 
 OPERATOR: Final = "operator"
+_ANSWER_STATES: Final = {
+    ControlState.PENDING: "was not passed on yet",
+    ControlState.PREPARED: "may have been passed on",
+    ControlState.AMBIGUOUS: "may have been passed on",
+    ControlState.APPLIED: "was passed on",
+    ControlState.DENIED: "did not count",
+    ControlState.DEAD: "is not recorded as passed on",
+}
 
 Row = Mapping[str, Any]
 
@@ -23,6 +31,7 @@ def explain_job(row: Row) -> list[str]:
     if row.get("failed_job"):
         lines.append(f"It is the automatic retry of job {row['failed_job']}.")
     lines += _describe_call(row)
+    lines += _describe_answers(row)
     if row["terminal_at"] is None:
         lines += _describe_open_job(row)
     else:
@@ -68,6 +77,23 @@ def _describe_question(row: Row) -> str:
     if ControlState.PENDING in answers:
         return "the sender's answer is recorded, and was not passed on yet"
     return "the agent's question is waiting for an answer"
+
+
+def _describe_answers(row: Row) -> list[str]:
+    """Say who answered each question. Only the room's events have the words."""
+    lines = []
+    questions = {}
+    for control in row.get("controls", ()):
+        number = control.get("input_generation")
+        if control["kind"] == ControlKind.QUESTION:
+            questions[number] = control.get("event_id")
+        elif control["kind"] == ControlKind.CONTINUATION and number is not None:
+            question = questions.get(number) or "its event is not recorded"
+            lines.append(
+                f"{control['sender']} answered question {number} ({question}) "
+                f"with {control['source_event']}, which {_ANSWER_STATES[control['state']]}."
+            )
+    return lines
 
 
 def _describe_call(row: Row) -> list[str]:

@@ -19,4 +19,5 @@ VALUES ($1, $2, $3, $4, $5, true, coalesce(
 UPDATE bridge_room_notices SET room_id = $2 WHERE notice_id = $1;
 
 -- name: result
-SELECT event_id IS NOT NULL FROM bridge_room_notices WHERE notice_id = $1 AND done_at IS NOT NULL;
+SELECT notice_id, room_id, event_id FROM bridge_room_notices
+ WHERE notice_id = $1 AND done_at IS NOT NULL;

@@ -64,7 +64,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
 
 -- name: controls
 SELECT control_id, kind, source_event, slot, sender, state, error_code, event_id, created_at,
-       prepared_at, terminal_at
+       prepared_at, terminal_at, input_generation
   FROM bridge_delegation_controls WHERE job_id = $1 ORDER BY seq;
 
 -- name: resolve

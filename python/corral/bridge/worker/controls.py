@@ -143,7 +143,9 @@ async def _may_repeat_cancel(run: JobRun) -> bool:
 
 async def _send_answer(run: JobRun, control: Control) -> None:
     job = run.job
-    if not _is_current(run, control) or await _is_misdirected(run, control):
+    questions = await run.lease.read_controls(ControlKind.QUESTION)
+    question_id = questions[-1].event_id if questions else None
+    if not _is_current(run, control) or await _is_misdirected(run, control, question_id):
         await end_control(run, control, ControlState.DENIED, "stale")
         return
     if refusal := await preflight.load_attachments(run, control.attachments):
@@ -152,6 +154,7 @@ async def _send_answer(run: JobRun, control: Control) -> None:
     await prepare_control(run, control)
     message_id = control.message_id or ids.control_message(control.control_id)
     submission = run.build_submission(message_id, control.payload, job.task_id)
+    audit.log_answer(job, control, question_id)
     audit.log_call(job, "answer", message_id)
     response = await blocking.call_agent(run, submission)
     crashpoint(crashpoints.ANSWER_CALLED)
@@ -176,14 +179,12 @@ async def _send_answer(run: JobRun, control: Control) -> None:
             await run.lease.end_continuation(control, ControlState.DEAD, response.code)
 
 
-async def _is_misdirected(run: JobRun, control: Control) -> bool:
+async def _is_misdirected(run: JobRun, control: Control, question_id: str | None) -> bool:
     """Whether the room shows that an answer was meant for an earlier question.
 
     The ledger knows only when the bridge first tried to post, which may be before an outage.
     """
     job = run.job
-    questions = await run.lease.read_controls(ControlKind.QUESTION)
-    question_id = questions[-1].event_id if questions else None
     question = await send_event.fetch_event(run, question_id)
     answer = await send_event.fetch_event(run, control.source_event)
     asked_ms = as_int(question.get("origin_server_ts"))

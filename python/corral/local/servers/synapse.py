@@ -1,7 +1,7 @@
 """Run Synapse in a private directory.
 
-It listens on loopback, with open registration, no rate limits and no federation. Use it only for
-tests and local trials.
+It listens on loopback, with open registration and no federation. Only failed logins have a rate
+limit. Use it only for tests and local trials.
 """
 
 import base64
@@ -31,6 +31,7 @@ START_TIMEOUT_S = 120.0
 ANSWER_TIMEOUT_S = 5.0
 # Rate and burst limits far above anything that a test or a person reaches.
 UNLIMITED = {"per_second": 1_000_000, "burst_count": 1_000_000}
+FAILED_LOGINS = {"per_second": 0.1, "burst_count": 5}  # of one account
 
 
 def find_python() -> Path:
@@ -127,7 +128,7 @@ class Synapse(ServerProcess):
                 "max_ms": self.options.retry_max_ms,
             },
         }
-        rates = ("message", "registration", "joins", "invites", "login", "room_creation")
+        rates = ("message", "registration", "joins", "invites", "room_creation")
         sqlite = {"name": "sqlite3", "args": {"database": str(self.directory / "synapse.db")}}
         return {
             "server_name": self.server_name,
@@ -150,6 +151,7 @@ class Synapse(ServerProcess):
             "app_service_config_files": registration_files,
             "modules": [module],
             **{f"rc_{name}": _rate(name) for name in rates},
+            "rc_login": _rate("login") | {"failed_attempts": FAILED_LOGINS},
             **self.options.settings,
         }
 
@@ -206,7 +208,7 @@ def _rate(name: str) -> dict[str, Any]:
     parts = {
         "joins": ("local", "remote"),
         "invites": ("per_room", "per_user", "per_issuer"),
-        "login": ("address", "account", "failed_attempts"),
+        "login": ("address", "account"),
     }.get(name)
     return dict.fromkeys(parts, UNLIMITED) if parts else dict(UNLIMITED)
 

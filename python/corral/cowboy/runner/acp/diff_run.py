@@ -15,11 +15,18 @@ from corral.cowboy.runner.acp.tools.tool_calls import make_fence
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.diff_bases import DiffBase, choose_base
 from corral.cowboy.runner.acp.workspaces.git import CommandError
+from corral.cowboy.runner.acp.workspaces.other_work import describe_other_work, format_names
 from corral.cowboy.runner.acp.workspaces.patches import Part, Patch
+from corral.cowboy.runner.acp.workspaces.tree_search import (
+    READ_ERRORS,
+    TREES_MAX,
+    find_trees,
+    read_start,
+)
 from corral.cowboy.runner.acp.workspaces.working_tree import (
     ABSENT,
-    START_RECORD,
     Change,
+    NoRepositoryError,
     RepositoryError,
     WorkingTree,
 )
@@ -48,6 +55,7 @@ class DiffRun(TaskRun):
         super().__init__(on_over)
         self._pool = pool
         self._request = request
+        self._patches = 0
         plan = pool.plan
         if warm := pool.find_conversation(request.session):
             self._secrets = warm.secrets
@@ -85,34 +93,73 @@ class DiffRun(TaskRun):
 
     async def _describe_work(self) -> None:
         workplace = self._open_workplace()
-        tree = WorkingTree(self._pool.git, workplace.root, is_private=workplace.is_private)
+        trees = find_trees(
+            self._pool.git, workplace.channel, workplace.root, is_private=workplace.is_private
+        )
+        if not trees:
+            raise NoRepositoryError
+        if len(trees) == 1:
+            await self._describe_tree(workplace, trees[0])
+        else:
+            await self._describe_trees(workplace, trees)
+
+    async def _describe_trees(self, workplace: Workplace, trees: list[WorkingTree]) -> None:
+        say = self._reply.add_paragraph
+        unchanged = []
+        for tree in trees[:TREES_MAX]:
+            try:
+                if not await self._describe_tree(workplace, tree, needs_work=True):
+                    unchanged.append(tree.subfolder)
+            except READ_ERRORS:
+                say(f"Git could not read the repository {self._quote(tree.subfolder)}.")
+        if unchanged:
+            say(f"No files have changed in {format_names(unchanged, self._quote)}.")
+        if rest := [tree.subfolder for tree in trees[TREES_MAX:]]:
+            names = format_names(rest, self._quote)
+            say(f"Only {TREES_MAX} repositories are compared, which leaves out {names}.")
+
+    async def _describe_tree(
+        self, workplace: Workplace, tree: WorkingTree, *, needs_work: bool = False
+    ) -> bool:
+        """Return whether the repository was described."""
         await tree.open()
-        start = workplace.channel.read_record(START_RECORD).get("commit")
-        base = await choose_base(tree, start, workplace.base_branch)
+        base = await choose_base(tree, read_start(workplace.channel, tree), workplace.base_branch)
         commits = await tree.list_commits(base.commit)
         changes = await tree.list_changes(base.commit)
         if not workplace.is_private and workplace.channels.is_relative_to(tree.top):
             # The conversations' own folders are inside this repository, and are not its work.
             foreign = f"{workplace.channels.relative_to(tree.top)}/"
             changes = [change for change in changes if not change.path.startswith(foreign)]
+        other_work = await describe_other_work(tree, self._quote)
+        if needs_work and not (commits or changes or other_work):
+            return False
 
         self._add_heading(tree, base)
+        if other_work:
+            self._reply.add_paragraph(other_work)
         if changes and workplace.workspace is not None:
             patch = Patch(tree, workplace.workspace, self._secrets, self._reply.file_max_bytes)
             await self._describe_patch(patch, tree, commits, changes)
-            return
+            return True
         self._add_list("Commits", commits, COMMITS_SHOWN_MAX, self._quote)
         if changes:
             self._add_names("Changed files", tree, changes, {})
             self._reply.note("No patch is attached: the operator has turned off sending files.")
+        elif other_work:
+            self._reply.add_paragraph("No files have changed in this checkout.")
         else:
             self._reply.add_paragraph("No files have changed.")
+        return True
 
     async def _describe_patch(
         self, patch: Patch, tree: WorkingTree, commits: list[str], changes: list[Change]
     ) -> None:
         if body := await patch.build(changes):
-            self._reply.add_attachment(Attachment("base64", body, "changes.patch", "text/x-diff"))
+            self._patches += 1
+            name = "changes.patch" if self._patches == 1 else f"changes-{self._patches}.patch"
+            self._reply.add_attachment(Attachment("base64", body, name, "text/x-diff"))
+            if tree.subfolder:
+                self._reply.add_paragraph(f"Apply `{name}` in {self._quote(tree.subfolder)}.")
         parts = sorted(patch.parts.values(), key=lambda part: (-part.size_bytes, part.change.path))
         withheld = [change for change in changes if change.path in patch.withheld]
         self._reply.add_paragraph(_format_total(parts, len(withheld)))
@@ -131,11 +178,15 @@ class DiffRun(TaskRun):
         project = workplace.location.project
         if project and project not in self._pool.plan.projects:
             raise RepositoryError("This conversation's project is no longer available.")
+        if change := self._pool.projects.describe_change(workplace.channel, workplace.location):
+            raise RepositoryError(f"Note that {change}.")
         workplace.restore_rules(self._reply, self._pool.git.list_hidden(workplace.root))
         return workplace
 
     def _add_heading(self, tree: WorkingTree, base: DiffBase) -> None:
         branch = f"Branch {self._quote(tree.branch)}" if tree.branch else "Detached HEAD"
+        if tree.subfolder:
+            branch += f" in {self._quote(tree.subfolder)}"
         name = self._quote(base.branch) if base.branch else base.description
         where = f" at {base.commit[:7]}" if base.commit else ""
         self._reply.add_paragraph(f"{branch}, compared with {name}{where}.")

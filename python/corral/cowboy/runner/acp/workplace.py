@@ -13,10 +13,15 @@ from corral.cowboy.runner.acp.work.interruptions import Interruptions
 from corral.cowboy.runner.acp.workspaces import rights
 from corral.cowboy.runner.acp.workspaces.lineage import Holding, Lineage
 from corral.cowboy.runner.acp.workspaces.manifests import Manifest, read_manifest
-from corral.cowboy.runner.acp.workspaces.projects import DESCRIPTION_RECORD, Location, Projects
+from corral.cowboy.runner.acp.workspaces.projects import (
+    DESCRIPTION_RECORD,
+    Location,
+    Projects,
+    is_choice,
+)
 from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.acp.workspaces.tracked_files import TrackedFiles
-from corral.cowboy.runner.acp.workspaces.working_tree import list_start_files, record_start
+from corral.cowboy.runner.acp.workspaces.tree_search import list_start_files, record_start
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import HOSTS_RECORD, REFUSED_RECORD, Channel
 from corral.cowboy.runner.network.plan import Egress
@@ -160,7 +165,7 @@ class Workplace:
                 transcript.add_paragraph(projects.format_list(current, order))
                 return False
             await room()
-            if await self.enter(transcript):
+            if await self.enter(transcript, is_chosen=is_choice(request)):
                 on_session_end()
             current = await projects.find_current(self.location)
             projects.record_choice(self.channel, request, name)
@@ -171,7 +176,7 @@ class Workplace:
             return True
         return bool(order.text or order.calls or request.files)
 
-    async def enter(self, transcript: Transcript) -> bool:
+    async def enter(self, transcript: Transcript, *, is_chosen: bool = False) -> bool:
         """Prepare the directory before the agent starts. Return whether that ends a session."""
         if self._projects is None:
             return False
@@ -180,7 +185,7 @@ class Workplace:
             self.location = self.location._replace(branch=self._holding.branch)
             if work := self._holding.news:
                 transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
-        note = await self._projects.prepare(self.channel, self.location)
+        note = await self._projects.prepare(self.channel, self.location, is_chosen=is_chosen)
         if self.location.branch:
             self._load_manifest(transcript)
         description = self.channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
@@ -213,6 +218,8 @@ class Workplace:
     def take_notes(self) -> str:
         """Return what the agent must be told before its next prompt, if anything."""
         self._clear_description()
+        if self._projects is not None:
+            self._projects.mark_used(self.location)
         notes = self._introduction
         self._introduction = []
         notes += [self.interruptions.take_note(), unanswered.take_note(self.channel)]

@@ -21,6 +21,7 @@ from corral.cowboy.runner.acp.session.live_session import Session
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces.projects import Location
+from corral.cowboy.runner.acp.workspaces.repository import find_worktree
 from corral.cowboy.runner.adapter_versions import find_update
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.handoff import records
@@ -143,6 +144,7 @@ class Desk:
         The agent never starts in a subfolder, where the rules of its own folder would not apply.
         """
         real = Path(os.path.realpath(folder))
+        self._check_worktree(real)
         sandbox = self.launcher.sandbox
         closed = (*sandbox.plan.frozen, *sandbox.plan.hidden) if sandbox else ()
         barriers = [Path(os.path.realpath(path)) for path in closed]
@@ -222,6 +224,23 @@ class Desk:
         chat = ChatRecord(request.session, name, owner, origin.place, origin.group)
         self.channels.mkdir(mode=0o700, parents=True, exist_ok=True)
         channel.write_record(CHAT_RECORD, asdict(chat), flush=True)
+
+    def _check_worktree(self, real: Path) -> None:
+        """Refuse a worktree below the folder in which the agent would start."""
+        worktree = find_worktree(real)
+        if worktree is None:
+            return
+        own = [self.plan.working_directory, *(one["path"] for one in self.plan.projects.values())]
+        for above in (real, *real.parents):
+            if not any(is_same_folder(path, above) for path in own):
+                continue
+            if above.is_relative_to(worktree):
+                return
+            raise UsageError(
+                f"the session works in the git worktree {printable(worktree)}, "
+                f"but {self.pool.agent} would work on other files, in {printable(above)}",
+                hint="commit the work, and ask in the chat to continue from its branch",
+            )
 
     def _check_version(self, vendor: Vendor) -> None:
         search_path = build_search_path(self.plan, self.launcher.directory)

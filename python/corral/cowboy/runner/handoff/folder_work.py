@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.acp.workspaces import desk_work
+from corral.cowboy.runner.acp.workspaces.lineage import PROJECT_RECORD
 from corral.cowboy.runner.acp.workspaces.provenance import read_tick_ns
 from corral.cowboy.runner.handoff.desk import Desk
 from corral.cowboy.runner.handoff.records import Offer
@@ -29,9 +30,10 @@ async def build_records(
     files = vendor.list_session_files(Path(offer.root), offer.session_id)
     began = _read_first_time(files[0]) if files else None
     git = desk.pool.git
-    return await desk_work.build_records(
-        git, workplace.root, workplace.base_branch, began, until_ns
+    records = await desk_work.build_records(
+        git, workplace.channel, workplace.root, workplace.base_branch, began, until_ns
     )
+    return records | {PROJECT_RECORD: workplace.location.build_record()}
 
 
 def _read_first_time(session: Path) -> datetime | None:

@@ -3,12 +3,12 @@
 import contextlib
 import os
 from dataclasses import asdict, dataclass, field
-from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.runner.acp.choices import escape, format_name
+from corral.cowboy.runner.acp.workspaces.lineage import PROJECT_RECORD
 from corral.cowboy.runner.acp.workspaces.projects import Location, Projects
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.protocol import PrepareRequest
@@ -115,6 +115,8 @@ def commit_switch(channel: Channel, current: Location, target: Bookmark) -> None
     ]
     if session_id := channel.session_id():
         records = {name: channel.read_record(name) for name in _KEPT_RECORDS}
+        if project := channel.read_record(PROJECT_RECORD):
+            records[PROJECT_RECORD] = project
         earlier.insert(0, Bookmark(session_id, current.project, current.first_session, records))
     record = {
         "target": asdict(target),
@@ -132,7 +134,8 @@ def finish_switch(channel: Channel, projects: Projects) -> None:
         return
     channel.clear_session()
     crashpoint(SWITCH_CLEARED)
-    projects.record(channel, Location(target.project, Path(), first_session=target.first_session))
+    project = target.records.pop(PROJECT_RECORD, {"name": target.project})
+    projects.store_record(channel, target.first_session, project)
     for name, fields in target.records.items():
         channel.write_record(name, fields, flush=True)
     channel.commit_session_id(target.session_id)

@@ -10,8 +10,10 @@ import glob
 import os
 import re
 import secrets
+import time
 import uuid
 from collections.abc import Awaitable, Callable
+from itertools import islice
 from pathlib import Path
 
 from corral.core import logs
@@ -32,6 +34,8 @@ UNKNOWN_WORK = "contents that git could not inspect"
 LISTING_TIMEOUT_S = 20.0
 BRANCH_MAX_CHARS = 200
 INSPECTIONS_MAX = 4  # at a time, for a listing
+KEEP_S = 60.0  # how long an untouched clone is assumed to still have its work
+REF_FOLDERS_MAX = 100
 
 _log = logs.get("cowboy.runner")
 
@@ -59,10 +63,11 @@ class Checkouts:
         self._vacate = vacate
         self._lock = asyncio.Lock()
         self._used: set[Path] = set()  # since the current search for room began
+        self._kept: dict[Path, tuple[list[int], float]] = {}  # its versions, and an expiry
 
     async def provide(self, request: CloneRequest) -> str:
         """Clone unless the checkout exists, and describe a new one. Raises `AgentError`."""
-        if self._mark_used(request.checkout):
+        if self.mark_used(request.checkout):
             return ""
         async with self._lock:
             try:
@@ -127,7 +132,7 @@ class Checkouts:
             in_use=self._is_busy(checkout),
         )
 
-    def _mark_used(self, checkout: Path) -> bool:
+    def mark_used(self, checkout: Path) -> bool:
         """Return whether the checkout exists. The least recently used one is removed first."""
         self._used.add(checkout)
         try:
@@ -149,6 +154,8 @@ class Checkouts:
     async def _make_room(self) -> None:
         checkouts = sorted(self.directory.glob("[!.]*"), key=lambda path: path.lstat().st_mtime_ns)
         excess = len(checkouts) + 1 - self._plan.checkouts_max
+        now_s = time.monotonic()
+        self._kept = {path: kept for path, kept in self._kept.items() if kept[1] > now_s}
         for checkout in checkouts:
             if excess > 0 and await self._remove_if_unused(checkout):
                 excess -= 1
@@ -162,7 +169,7 @@ class Checkouts:
 
     async def _remove_if_unused(self, checkout: Path) -> bool:
         """Remove a checkout that is idle and has no unfinished work. Return whether it is gone."""
-        if self._is_busy(checkout) or await self.describe_work(checkout):
+        if self._is_busy(checkout) or await self._may_have_work(checkout):
             return False
         if self._is_busy(checkout):  # a turn may have started while git ran
             return False
@@ -179,6 +186,16 @@ class Checkouts:
         await self._remove_leftovers()
         return True
 
+    async def _may_have_work(self, checkout: Path) -> bool:
+        """Only a yes is remembered, so that a further refusal runs no git."""
+        versions = _read_versions(checkout)
+        if checkout in self._kept and self._kept[checkout][0] == versions:
+            return True
+        if not await self.describe_work(checkout):
+            return False
+        self._kept[checkout] = (versions, time.monotonic() + KEEP_S)
+        return True
+
     async def _remove_leftovers(self) -> None:
         if leftovers := [str(path) for path in self.directory.glob(f"{TEMPORARY_PREFIX}*")]:
             with contextlib.suppress(CommandError):  # the next clone tries again
@@ -186,6 +203,18 @@ class Checkouts:
 
     def _new_temporary_path(self) -> Path:
         return self.directory / f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}"
+
+
+def _read_versions(checkout: Path) -> list[int]:
+    """Return what changes with each prompt, and when git writes the index or a ref."""
+    refs = [
+        Path(folder) for folder, _, _ in islice(os.walk(checkout / ".git/refs"), REF_FOLDERS_MAX)
+    ]
+    versions = []
+    for folder in (checkout, checkout / ".git", *refs):
+        with contextlib.suppress(OSError):
+            versions.append(folder.lstat().st_ctime_ns)
+    return versions
 
 
 def _parse_project(checkout: Path) -> str:

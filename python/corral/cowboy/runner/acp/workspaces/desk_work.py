@@ -8,18 +8,21 @@ from typing import Any
 
 from corral.cowboy.runner.acp.workspaces import provenance
 from corral.cowboy.runner.acp.workspaces.diff_bases import choose_base
-from corral.cowboy.runner.acp.workspaces.git import CommandError, Git
-from corral.cowboy.runner.acp.workspaces.working_tree import (
-    ABSENT,
+from corral.cowboy.runner.acp.workspaces.git import Git
+from corral.cowboy.runner.acp.workspaces.tree_search import (
+    READ_ERRORS,
     START_RECORD,
     START_TIMEOUT_S,
-    RepositoryError,
-    WorkingTree,
+    TREES_MAX,
+    build_start,
+    find_trees,
 )
+from corral.cowboy.runner.acp.workspaces.working_tree import ABSENT
+from corral.cowboy.runner.directories import Channel
 
 
 async def build_records(
-    git: Git, root: Path, base_branch: str, began: datetime | None, until_ns: int
+    git: Git, channel: Channel, root: Path, base_branch: str, began: datetime | None, until_ns: int
 ) -> dict[str, Any]:
     """Return the records with which the chat's session starts.
 
@@ -27,18 +30,21 @@ async def build_records(
     """
     records: dict[str, Any] = {}
     deleted = []
-    with contextlib.suppress(RepositoryError, CommandError, OSError, ValueError):
+    starts = {}
+    with contextlib.suppress(*READ_ERRORS):
+        trees = find_trees(git, channel, root, is_private=False)
         async with asyncio.timeout(START_TIMEOUT_S):
-            tree = WorkingTree(git, root, is_private=False)
-            await tree.open()
-            start = await tree.read_head_at(began) if began else tree.head
-            records[START_RECORD] = {"commit": start}
-            if until_ns:
-                base = await choose_base(tree, start, base_branch)
-                changes = await tree.list_changes(base.commit)
-                deleted = [
-                    tree.top / change.path for change in changes if change.new_mode == ABSENT
-                ]
+            for tree in trees[:TREES_MAX]:
+                await tree.open()
+                start = await tree.read_head_at(began) if began else tree.head
+                starts[tree.subfolder] = start
+                records[START_RECORD] = build_start(trees, starts)
+                if until_ns:
+                    base = await choose_base(tree, start, base_branch)
+                    changes = await tree.list_changes(base.commit)
+                    deleted += [
+                        tree.top / change.path for change in changes if change.new_mode == ABSENT
+                    ]
     if until_ns:
         records[provenance.RECORD] = provenance.build_inheritance(until_ns, deleted)
     return records

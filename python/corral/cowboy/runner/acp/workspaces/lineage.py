@@ -4,7 +4,7 @@ Its clones are named after its first conversation, so a hand-over changes no pat
 linked worktrees store absolute paths. One conversation at a time holds each clone.
 """
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from corral.cowboy.domain import session_id
 from corral.cowboy.runner.directories import Channel
@@ -44,15 +44,14 @@ class Lineage:
         self._first = Channel(channel.directory.parent, first_session) if first_session else channel
         self.id = self._first.directory.name
 
-    def join(self, project: str) -> None:
+    def join(self, project_record: dict[str, Any]) -> None:
         """Store that the conversation belongs to the lineage, and where it works now."""
         if self._first_session:
             self._channel.write_record(_FIRST_RECORD, {"session": self._first_session}, flush=True)
-            self._first.write_record(_LATEST_RECORD, {"name": project}, flush=True)
+            self._first.write_record(_LATEST_RECORD, project_record, flush=True)
 
-    def read_latest_project(self) -> str:
-        record = self._first.read_record(_LATEST_RECORD) or self._first.read_record(PROJECT_RECORD)
-        return str(record.get("name", ""))
+    def read_latest_project(self) -> dict[str, Any]:
+        return self._first.read_record(_LATEST_RECORD) or self._first.read_record(PROJECT_RECORD)
 
     def read_holding(self, project: str) -> Holding:
         """Without a record, the first conversation holds the clone."""

@@ -2,11 +2,14 @@
 
 The choice is stored for the channel, and for its chat's place, where the channel after `!new`
 finds it. Agents store a session under its directory, so another project is another session.
+
+A change of the settings moves no conversation: it keeps its clone, or else waits for a new choice.
 """
 
+import contextlib
 import os
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from corral.core.crashpoints import crashpoint
 from corral.core.system.mounts import is_usable_folder
@@ -25,10 +28,12 @@ from corral.cowboy.runner.acp.workspaces.lineage import (
     name_branch,
 )
 from corral.cowboy.runner.acp.workspaces.rights import find_denial
+from corral.cowboy.runner.acp.workspaces.tree_search import START_RECORD
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.orders import Order
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
+from corral.cowboy.vendors.session_files import is_same_folder
 
 DESCRIPTION_RECORD = "clone-description"  # until a reply has it; the first start may fail
 
@@ -40,6 +45,17 @@ class Location(NamedTuple):
     directory: Path
     branch: str = ""
     first_session: str = ""  # of the lineage, if the conversation has replaced another
+
+    def build_record(self) -> dict[str, Any]:
+        """`shared` is a shared project's path."""
+        is_shared = self.project and not self.branch
+        return {"name": self.project, "shared": str(self.directory) if is_shared else ""}
+
+
+def is_choice(request: PrepareRequest) -> bool:
+    """Whether a request accepts its project as it is now. A person must ask for no work with it."""
+    has_work = request.order.text or request.files
+    return bool(request.order.project) and (request.origin.unprompted or not has_work)
 
 
 class Projects:
@@ -72,9 +88,13 @@ class Projects:
         if project is None:  # `prepare` refuses a project that is gone
             directory = None if name else self._plan.working_directory
             return Location(name, Path(directory or channel.directory), first_session=first)
-        if project["checkout"] == "shared":
-            return Location(name, Path(project["path"]), first_session=first)
         checkout = self._checkouts.locate(name, lineage.id)
+        if project["checkout"] == "shared":
+            shared = Location(name, Path(project["path"]), first_session=first)
+            has_clone = os.path.lexists(checkout) and self._read_shared(channel, shared) == ""
+            is_chosen = is_choice(request) and self.find_name(order.project)
+            if is_chosen or not has_clone:
+                return shared
         return Location(name, checkout, lineage.read_holding(name).branch, first)
 
     async def take_over(self, channel: Channel, location: Location) -> Holding:
@@ -97,8 +117,8 @@ class Projects:
         crashpoint(crashpoints.HANDED_OVER)
         return holding
 
-    async def prepare(self, channel: Channel, location: Location) -> str:
-        """Make sure that the directory exists. Return a note if the session's checkout was gone."""
+    async def prepare(self, channel: Channel, location: Location, *, is_chosen: bool) -> str:
+        """Make sure that the directory exists. Return a note if a clone is gone or left behind."""
         if not location.project:
             return ""
         project = self._plan.projects.get(location.project)
@@ -111,9 +131,14 @@ class Projects:
         if project is None or is_missing:
             detail = f"the project {location.project} is not available; choose one with !project"
             raise AgentError(RunOutcome.START_FAILED, detail)
+        change = self.describe_change(channel, location)
+        if change and not is_chosen:
+            raise AgentError(RunOutcome.START_FAILED, change)
         if not location.branch:
+            if change and self._has_clone(channel, location):
+                return "Any work in the earlier clone stays there; `corral clones` lists it."
             return ""
-        was_here = _read_name(channel) == location.project
+        was_here = _read_name(channel) == location.project and not change
         request = CloneRequest(project, location.directory, location.branch, was_here)
         if description := await self._checkouts.provide(request):
             channel.create()
@@ -122,16 +147,43 @@ class Projects:
                 return "The earlier checkout was removed. This is a new clone of the project."
         return ""
 
+    def describe_change(self, channel: Channel, location: Location) -> str:
+        """Return why the chat must choose its project again, or nothing."""
+        name = location.project
+        if name not in self._plan.projects:
+            return ""
+        is_shared = self._plan.projects[name]["checkout"] == "shared"
+        # Agents can write a shared project, so it is never cloned.
+        has_lost_clone = is_shared and location.branch and not is_usable_folder(location.directory)
+        if not (has_lost_clone or self._has_moved(channel, location)):
+            return ""
+        place = "another directory, which is shared and no clone" if is_shared else "a clone"
+        return (
+            f"the project has changed, so this chat would work in {place}; "
+            f"to start a new conversation there, send only `!project {name}`"
+        )
+
+    def mark_used(self, location: Location) -> None:
+        if location.branch:
+            with contextlib.suppress(OSError):
+                self._checkouts.mark_used(location.directory)
+
     def record(self, channel: Channel, location: Location) -> bool:
         """Tie the channel to the location. Return whether that has ended a session elsewhere."""
-        if _read_name(channel) == location.project:
-            return False
-        had_session = channel.session_id() is not None
-        channel.create()
-        channel.clear_session()  # first: a session must never be loaded in another directory
-        Lineage(channel, location.first_session).join(location.project)
-        channel.write_record(PROJECT_RECORD, {"name": location.project}, flush=True)
+        had_session = False
+        if _read_name(channel) != location.project or self._has_moved(channel, location):
+            had_session = channel.session_id() is not None
+            channel.clear_session()  # first: a session must never be loaded in another directory
+        self.store_record(channel, location.first_session, location.build_record())
         return had_session
+
+    def store_record(self, channel: Channel, first_session: str, record: dict[str, Any]) -> None:
+        stays_outside = not (record.get("name") or _read_name(channel))
+        if stays_outside or record == channel.read_record(PROJECT_RECORD):
+            return
+        channel.create()
+        Lineage(channel, first_session).join(record)
+        channel.write_record(PROJECT_RECORD, record, flush=True)
 
     def record_choice(self, channel: Channel, request: PrepareRequest, name: str) -> None:
         """Store a sender's choice for the chat's later conversations."""
@@ -187,12 +239,33 @@ class Projects:
         if name := _read_name(channel.find_place(request.origin.place)):
             return name
         # The default has changed since, or a room upgrade has changed the place.
-        name = lineage.read_latest_project()
+        name = str(lineage.read_latest_project().get("name", ""))
         if name in self._plan.projects:
             checkout = self._checkouts.locate(name, lineage.id)
             if os.path.lexists(checkout):
                 return name
         return DEFAULT_PROJECT
+
+    def _read_shared(self, channel: Channel, location: Location) -> str | None:
+        """Return where the chat last worked on the project: "" in a clone, and None if unknown."""
+        lineage = Lineage(channel, location.first_session)
+        record = channel.read_record(PROJECT_RECORD) or lineage.read_latest_project()
+        if record.get("name") == location.project:
+            if "shared" in record:
+                return str(record["shared"])
+            if channel.read_record(START_RECORD):  # up to 0.7, the only sign of a shared directory
+                return None
+        return "" if self._has_clone(channel, location) else None
+
+    def _has_clone(self, channel: Channel, location: Location) -> bool:
+        lineage = Lineage(channel, location.first_session)
+        return os.path.lexists(self._checkouts.locate(location.project, lineage.id))
+
+    def _has_moved(self, channel: Channel, location: Location) -> bool:
+        before = self._read_shared(channel, location)
+        if before in (None, location.build_record()["shared"]):
+            return False
+        return not (before and is_same_folder(before, location.directory))
 
     def _list_choices(self) -> list[Choice]:
         return [

@@ -130,6 +130,17 @@ def follow_git_file(source: Path) -> Path | None:
     return None
 
 
+def find_worktree(folder: Path) -> Path | None:
+    """Return the top of the linked worktree that has this folder."""
+    real = resolve(folder)
+    for above in (real, *real.parents):
+        if os.path.isfile(above / ".git"):  # noqa: PTH113  never raises
+            target = follow_git_file(above)
+            if target and target.parent.name == "worktrees":
+                return above
+    return None
+
+
 def _write_trust(git: Git, source: str, directory: Path) -> str:
     """Trust this one repository, whoever owns it. `git -c` would not reach git's children."""
     real = resolve(source)

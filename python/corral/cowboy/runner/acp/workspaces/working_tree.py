@@ -1,6 +1,5 @@
 """Read a repository that an agent works in. Git writes nothing, and runs none of its programs."""
 
-import asyncio
 import contextlib
 import hashlib
 import os
@@ -21,11 +20,8 @@ from corral.cowboy.runner.acp.workspaces.git_settings import (
 )
 from corral.cowboy.runner.acp.workspaces.pushed_branches import BRANCH_KEY, CLONED_REFS
 from corral.cowboy.runner.acp.workspaces.repository import follow_git_file, resolve
-from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.sandbox.confinement import Grant
 
-START_RECORD = "start"
-START_TIMEOUT_S = 5.0
 OUTPUT_MAX_BYTES = 24 * 1024 * 1024
 BLOBS_MAX_BYTES = 16 * 1024 * 1024
 HISTORY_MAX = 10_000  # commits, or entries of the reflog
@@ -42,6 +38,11 @@ _NEW_COMMIT = re.compile(
 
 class RepositoryError(Exception):
     """The repository cannot be used. The message is for the sender."""
+
+
+class NoRepositoryError(RepositoryError):
+    def __init__(self) -> None:
+        super().__init__("This conversation's directory is not in a git repository.")
 
 
 class Change(NamedTuple):
@@ -65,11 +66,16 @@ class ReflogEntry(NamedTuple):
 class WorkingTree:
     """The part of a repository that is below the real directory `root`.
 
+    `within` is the conversation's directory, if `root` is a subfolder of it.
     Methods raise `RepositoryError`, `CommandError` and `OSError`. Call `open` first.
     """
 
-    def __init__(self, git: Git, root: Path, *, is_private: bool) -> None:
+    def __init__(
+        self, git: Git, root: Path, *, is_private: bool, within: Path | None = None
+    ) -> None:
         self.root = root
+        self.subfolder = str(root.relative_to(within)) if within else ""
+        self._granted = within or root  # the agent can replace a subfolder with a link
         self.is_private = is_private
         self.top = _find_top(root, is_private=is_private)
         self.branch = ""  # empty if HEAD is detached
@@ -79,26 +85,26 @@ class WorkingTree:
         self._settings: list[Setting] = []
 
     async def open(self) -> None:
-        self._settings = parse_settings(await self._ask(*LIST_SETTINGS))
+        self._settings = parse_settings(await self.ask(*LIST_SETTINGS))
         self._variables |= format_variables(disable_filters(self._settings), self._variables)
         if not self._owns_git_directory():
             raise RepositoryError("This directory's `.git` leads to another repository.")
-        self.branch = await self._ask("branch", "--show-current")
+        self.branch = await self.ask("branch", "--show-current")
         self.head = await self.read_head()
 
     async def read_head(self) -> str:
-        return await self._ask("rev-list", "-1", "--ignore-missing", "HEAD", "--")
+        return await self.ask("rev-list", "-1", "--ignore-missing", "HEAD", "--")
 
     async def read_head_at(self, time: datetime) -> str:
         """Return what HEAD was then. Without a reflog, that is the present commit."""
         with contextlib.suppress(CommandError):
-            return await self._ask("rev-list", "-1", f"HEAD@{{{time:%Y-%m-%d %H:%M:%S %z}}}", "--")
+            return await self.ask("rev-list", "-1", f"HEAD@{{{time:%Y-%m-%d %H:%M:%S %z}}}", "--")
         return self.head
 
     async def read_reflog(self) -> list[ReflogEntry]:
         """Return what has moved HEAD and the branches, including the remotes' branches."""
         options = ("-g", f"-{HISTORY_MAX}", "--no-show-signature", "--format=%H %gD %gs")
-        listing = await self._ask("log", *options, "HEAD", "--branches", "--remotes", "--")
+        listing = await self.ask("log", *options, "HEAD", "--branches", "--remotes", "--")
         entries = []
         for commit, ref, action in re.findall(r"(?m)^(\w+) (\S+)@\{.*?\} (.*)", listing):
             name = ref.removeprefix("refs/remotes/")
@@ -110,19 +116,19 @@ class WorkingTree:
         """Return the first parent of each commit after the base or the cloning, children first."""
         options = ("--parents", "--topo-order", f"-{HISTORY_MAX}")
         known = base or f"--glob={CLONED_REFS}"
-        listing = await self._ask("rev-list", *options, tip, "--not", known, "--")
+        listing = await self.ask("rev-list", *options, tip, "--not", known, "--")
         return dict(re.findall(r"(?m)^(\w+) ?(\w*)", listing))
 
     async def list_files(self, commit: str) -> list[str]:
         """Return the absolute paths of a commit's files, without submodules."""
-        listing = await self._ask("ls-tree", "-r", "-z", "--end-of-options", commit)
+        listing = await self.ask("ls-tree", "-r", "-z", "--end-of-options", commit)
         entries = (entry.split("\t", 1) for entry in listing.split("\0")[:-1])
         return [f"{self.root}/{path}" for facts, path in entries if " blob " in facts]
 
     async def list_base_branches(self, configured: str = "") -> dict[str, str]:
         """Return the names of the branches that the work may have started from, by commit."""
         fields = "--format=%(objectname) %(refname) %(symref) %(upstream)"
-        listing = await self._ask("for-each-ref", fields, "refs/heads", "refs/remotes", CLONED_REFS)
+        listing = await self.ask("for-each-ref", fields, "refs/heads", "refs/remotes", CLONED_REFS)
         rows = [line.split(" ") for line in listing.split("\n") if line]
         current = f"refs/heads/{self.branch}"
         upstreams = {ref: upstream for _, ref, _, upstream in rows}
@@ -144,7 +150,7 @@ class WorkingTree:
     async def find_fork(self, commits: Iterable[str]) -> str:
         """Return the newest commit that HEAD shares with any of these, or nothing."""
         with contextlib.suppress(CommandError):
-            return await self._ask("merge-base", "--", self.head, *commits)
+            return await self.ask("merge-base", "--", self.head, *commits)
         return ""
 
     async def list_commits(self, base: str) -> list[str]:
@@ -153,15 +159,15 @@ class WorkingTree:
             return []
         span = f"{base}..{self.head}" if base else self.head
         paths = [] if self.root == self.top else ["."]
-        listing = await self._ask("rev-list", "--oneline", "--encoding=UTF-8", span, "--", *paths)
+        listing = await self.ask("rev-list", "--oneline", "--encoding=UTF-8", span, "--", *paths)
         return listing.split("\n") if listing else []
 
     async def list_changes(self, base: str) -> list[Change]:
         """Compare the files with a commit, or with nothing. `git diff` would rewrite the index."""
-        status = await self._ask("status", "--porcelain", "-uall", *_COMPARISON, "--", ".")
+        status = await self.ask("status", "--porcelain", "-uall", *_COMPARISON, "--", ".")
         states = {entry[3:]: entry[:2] for entry in status.split("\0")[:-1]}
         base = base or self.compute_id(b"", "tree")
-        listing = await self._ask("diff-index", "--raw", *_COMPARISON, base, "--", ".")
+        listing = await self.ask("diff-index", "--raw", *_COMPARISON, base, "--", ".")
         fields = listing.split("\0")[:-1]
         hidden = self._git.list_hidden(self.root)
         changes = {}
@@ -176,7 +182,7 @@ class WorkingTree:
                 is_hidden=any((self.top / path).is_relative_to(place) for place in hidden),
             )
         # That also lists files whose timestamp alone has changed.
-        staged = await self._ask("diff-index", "--cached", "--name-only", *_COMPARISON, base, "--")
+        staged = await self.ask("diff-index", "--cached", "--name-only", *_COMPARISON, base, "--")
         different = {*states, *staged.split("\0")}
         for path, state in states.items():
             if state == "??":
@@ -216,7 +222,7 @@ class WorkingTree:
         converted = content.replace(b"\r\n", b"\n")
         if converted == content:
             return content
-        stored = await self._ask("hash-object", "--", str(self.top / path))
+        stored = await self.ask("hash-object", "--", str(self.top / path))
         return converted if stored == self.compute_id(converted) else content
 
     def compute_id(self, content: bytes, kind: str = "blob") -> str:
@@ -239,34 +245,14 @@ class WorkingTree:
         values = [setting.value for setting in self._settings if setting.key == key]
         return values[-1] if values else ""
 
-    async def _ask(self, *arguments: str) -> str:
+    async def ask(self, *arguments: str) -> str:
         return os.fsdecode(await self._read(*arguments)).removesuffix("\n")
 
     async def _read(self, *arguments: str, stdin: bytes = b"") -> bytes:
         places = (f"--git-dir={self.top / '.git'}", f"--work-tree={self.top}")
         command = ("git", "--no-pager", "-C", str(self.root), *places, *NO_HOOKS, *arguments)
-        grant = Grant(readable=[self.root])
+        grant = Grant(readable=[self._granted])
         return await self._git.read_output(command, self._variables, grant, stdin, OUTPUT_MAX_BYTES)
-
-
-async def record_start(git: Git, channel: Channel, root: Path) -> None:
-    """Store the commit at which a session starts in a shared directory, if there is one."""
-    if channel.has_record(START_RECORD):
-        return
-    with contextlib.suppress(RepositoryError, CommandError, OSError):  # includes the timeout
-        async with asyncio.timeout(START_TIMEOUT_S):
-            commit = await WorkingTree(git, root, is_private=False).read_head()
-        channel.create()
-        channel.write_record(START_RECORD, {"commit": commit}, flush=False)
-
-
-async def list_start_files(git: Git, channel: Channel, root: Path) -> list[str]:
-    """Return the files of the commit that `record_start` has stored, if git can list them."""
-    if commit := channel.read_record(START_RECORD).get("commit"):
-        with contextlib.suppress(RepositoryError, CommandError, OSError, ValueError):
-            async with asyncio.timeout(START_TIMEOUT_S):
-                return await WorkingTree(git, root, is_private=False).list_files(str(commit))
-    return []
 
 
 def _find_top(root: Path, *, is_private: bool) -> Path:
@@ -281,4 +267,4 @@ def _find_top(root: Path, *, is_private: bool) -> Path:
             break
         if os.path.lexists(folder / ".git"):
             return folder
-    raise RepositoryError("This conversation's directory is not in a git repository.")
+    raise NoRepositoryError
