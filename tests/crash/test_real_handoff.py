@@ -22,6 +22,7 @@ from tests.crash.test_real_sandbox import open_shell
 from tests.harness.agents.lab import ENVIRONMENT, AgentLab, home_files, write, write_script
 from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
+from tests.unit.cowboy.runner.turns.test_clones import COMMIT
 
 SCOUT = ghost_of("scout")
 NEVER_ASK = {"claude": "--permission-mode=acceptEdits", "codex": "--yolo"}
@@ -245,3 +246,37 @@ def test_a_day_that_starts_in_a_subfolder_loses_no_turn(agent, sandbox):
                 assert phone.tell("returned") == "earlier,returned"
             if (agent, sandbox) == ("claude", "--no-sandbox"):  # only there can it be opened
                 continue_by_habit(lab, shell, phone, program)
+
+
+@pytest.mark.timeout(900)
+def test_the_terminal_refuses_a_worktree_and_names_the_room_and_who_answered():
+    ready_to_start()
+    with AgentLab(share=[synapse.find_python().parents[1]]) as lab:
+        base = lab.home / "up"
+        shell = open_shell(lab)
+        as_user = shell.program[: shell.program.index("env")]
+
+        def run(*command, folder=lab.work):
+            options = {"cwd": folder, "env": shell.env, "input": "", "text": True}
+            return subprocess.run(command, capture_output=True, check=False, **options)
+
+        run(*as_user, "sh", "-c", f"{COMMIT}; claude -w fix -p WORD-fix; claude -p WORD-desk")
+        options = ["--preset=claude", *(f"--env={name}" for name in ENVIRONMENT)]
+        with shell.up(f"--dir={base}", "--bridge", "--no-sandbox", *options):
+            handoff = ("handoff", f"--dir={base}")
+            refused = run(*shell.program, *handoff, folder=lab.work / ".claude/worktrees/fix")
+            assert "works in the git worktree" in refused.stderr
+            assert "commit the work" in refused.stderr
+            phone = Phone(lab, base)
+            Phone(lab, base)  # a second direct chat
+            phone.call("PUT", f"rooms/{phone.room}/state/m.room.name", name="Cart")
+            assert_asks_first(phone, lab)
+            events = phone.call("GET", f"rooms/{phone.room}/messages?dir=b&limit=30")["chunk"]
+            (question,) = (one["event_id"] for one in events if "Run this?" in str(one["content"]))
+            trace = shell.run("trace", question, f"--dir={base}").stdout
+            assert f"{phone.user} answered question 1 ({question})" in trace
+            assert "unasked" not in trace
+            session_id = shell.run(*handoff, "--list").stdout.split()[0]
+            assert f"“Cart” ({phone.room})" in shell.run(*handoff, session_id).stdout
+            phone.say("accept", "now continues")
+            assert phone.tell("phone") == "desk,phone"

@@ -116,7 +116,9 @@ def test_a_setting_is_printed_for_pasting_and_only_if_there_is_a_session(
     header = {"payload": {"id": "a" * 8, "cwd": str(tmp_path)}}
     write(tmp_path / "sessions/2026/01/02/rollout-x.jsonl", header)
     assert handoff.main([]) == 64
-    printed = tomllib.loads(capsys.readouterr().err.partition("Corral:")[2])
+    warning, _, setting = capsys.readouterr().err.partition("Corral:")
+    assert "everybody who may use scout" in warning
+    printed = tomllib.loads(setting)
     assert printed["agents"]["scout"]["projects"]["a"]["path"] == "x"
 
 
@@ -194,3 +196,12 @@ def test_a_program_that_suspends_itself_goes_on(tmp_path):
         window.shows("ready")
         window.press("Enter")
         assert "woken" in window.shows("exited with")
+
+
+@pytest.mark.parametrize(("last", "offered"), [("src", "."), ("fix", "fix")])
+def test_a_session_that_entered_a_worktree_is_offered_there(tmp_path, monkeypatch, last, offered):
+    monkeypatch.setenv("CLAUDE_CONFIG_DIR", str(tmp_path))
+    write(tmp_path / "fix/.git", "gitdir: ../.git/worktrees/fix")
+    write(file := tmp_path / "projects/a/id.jsonl", {"cwd": str(tmp_path / last)})
+    session = handoff.Session(mock.Mock(), Claude(), "id", file, place="", folder=tmp_path)
+    assert session.find_current_folder() == tmp_path / offered

@@ -15,7 +15,7 @@ from corral.bridge import periodic
 from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError
 from corral.bridge.incoming import Cancel, Redaction, Refusal
-from corral.bridge.ledger import admin
+from corral.bridge.ledger import admin, explanations
 from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ports import AuthFailed, NotSent, TooLarge, Unreachable
@@ -71,6 +71,11 @@ async def test_each_decision_and_effect_has_a_record(one_target: Target, log: Lo
         await bridge.quiet(4)
         await bridge.receive(mention("h", room="!h"), Redaction("$i", "!h", BOB, "$h", 1))
         await bridge.quiet(5)
+        job = await admin.read_job(bridge.pool, await admin.find_job(bridge.pool, "$a"))
+    who = f"{ALICE} answered question 1 ({question.event_id}) with {answer.event_id}"
+    assert f"{who}, which was passed on." in explanations.explain_job(job)
+    (record,) = (line for line in log.audit() if line["event"] == "question answered")
+    assert (record["by"], record["question_event_id"]) == (ALICE, question.event_id)
     told = [(line["event"], line.get("event_id")) for line in log.audit()]
     for decision in (
         ("admitted", "$a"), ("admitted", "$b"), ("denied", "$c"), ("denied", "$d"),

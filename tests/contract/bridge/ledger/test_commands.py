@@ -292,7 +292,7 @@ async def test_accept_is_a_command_only_in_reply_to_an_offer(chat):
     chat.agent.card_answer = make_card()
     await chat.start(room_rate_per_min=0)
     await ask(chat, "accept")
-    assert await offers.post_offer("scout", ALICE, "Your terminal offers", chat.ledger)
+    assert await offers.post_offer("scout", ALICE, "Your terminal offers", chat.ledger) == DIRECT
     offer = await chat.wait_for_post("Your terminal offers", DIRECT)
     for text in ("Accept.", "yes", "decline"):
         await ask(chat, text)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from corral.cowboy.runner.acp.workspaces import checkouts
 from corral.cowboy.runner.acp.workspaces.pushed_branches import read_pushed_branch
 
 GIT = "git -c user.name=test -c user.email=test@example.org"
@@ -92,3 +93,54 @@ async def test_a_sender_chooses_only_a_named_project_and_gets_a_new_session(runn
     assert await runner.say("show sessionId") != before
     await runner.start()
     assert "shop is not available" in (await runner.run("show cwd")).detail
+
+
+async def share(runner, path):
+    project = {"path": str(path), "checkout": "shared"}
+    await runner.start(projects={"shop": project}, default_project="shop")
+
+
+async def test_a_chat_keeps_its_clone_when_the_project_becomes_shared(runner, clone, source):
+    await share(runner, source)
+    assert (await runner.say("!project shop show cwd")).endswith(str(clone))
+    await runner.stop()
+    clone.rename(runner.folder / "removed")
+    await share(runner, source)
+    assert "send only `!project shop`" in (await runner.run("sh touch ran")).detail
+    assert not (source / "ran").exists()
+
+
+@pytest.mark.suite("ci")
+async def test_a_changed_project_runs_nothing_until_it_is_chosen_again(runner, clone, source):
+    (record,) = runner.channels.glob("*.project")
+    record.write_text('{"name": "shop"}')  # as 0.7 wrote it
+    await share(runner, source)
+    assert await runner.say("show cwd") == str(clone)
+    assert "earlier clone stays" in await runner.say("!project shop")
+    assert await runner.say("show cwd") == str(source)
+    other = runner.folder / "bin"
+    for path, kind, directory in ((other, "shared", other), (source, "clone", clone)):
+        await runner.start(projects={"shop": {"path": str(path), "checkout": kind}})
+        for text in ("hello", "!project shop hello"):
+            assert "the project has changed" in (await runner.run(text)).detail
+        assert "the project has changed" in await runner.say("!diff")
+        assert "Started a new conversation" in await runner.say("!project shop")
+        assert await runner.say("show cwd") == str(directory)
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize("by_agent", [False, True])
+async def test_a_further_refusal_runs_no_git_until_the_clone_changes(
+    runner, clone, monkeypatch, by_agent
+):
+    await runner.say("sh echo more >file" if by_agent else f"sh {COMMIT}")
+    await check_kept(runner, clone)
+    with monkeypatch.context() as patch:
+        patch.delattr(checkouts, "list_work")
+        await check_kept(runner, clone)
+    if by_agent:
+        await runner.say("sh true >file")
+    else:
+        run_script("git push -q origin HEAD", clone)
+    await runner.say("hello", session="second")
+    assert not clone.exists()

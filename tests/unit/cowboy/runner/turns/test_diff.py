@@ -356,3 +356,51 @@ async def test_refusals(runner, shop):
     await runner.start(kind="exec", command=["/bin/cat"])
     for message in ("!diff a b", "!handoff bob", "!takeback"):
         assert await runner.say(message) == message
+
+
+@slow
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_repositories_in_subfolders_are_shown(runner, shop, tmp_path, is_shared):
+    (tmp_path / "work").mkdir()
+    await runner.start(**{"working_directory": str(tmp_path / "work")} if is_shared else {})
+    await runner.say(f"sh git clone -q {shop} src/shop; echo three >>src/shop/lib/code")
+    text, patch = await diff(runner)
+    assert text.startswith("Branch `main` in `src/shop`, compared with `origin/main`")
+    assert b"+++ b/lib/code" in patch
+    await runner.say(
+        f"sh mkdir -p bad/.git; git clone -q {shop} idle; "
+        f"git init -q new; cd new; echo hi >a; {SAVE}"
+    )
+    text, patch = await diff(runner)
+    assert b"+three" in patch
+    assert b"+hi" in patch
+    assert "No files have changed in `idle`" in text
+    assert "could not read the repository `bad`" in text
+
+
+async def test_no_hidden_linked_or_foreign_subfolder_is_shown(runner, shop, tmp_path):
+    hidden = tmp_path / "PRIVATE"
+    run_script(f"mkdir home; git init -q {hidden}; ln -s PRIVATE PRIVATE-link", tmp_path)
+    run_script(f"git init -q {runner.channels}/PRIVATE", tmp_path)
+    plan = SandboxPlan(home=tmp_path / "home", user_home=tmp_path.parent, hidden=[hidden])
+    runner.sandbox = Sandbox(plan)
+    await start(runner, tmp_path)
+    assert (await diff(runner))[0].startswith("Branch `main` in `shop`")
+
+
+@slow
+async def test_work_outside_the_checkout_and_an_open_rebase_are_named(runner, shop):
+    run_script(f"git checkout -qb owners; {COMMIT}; git checkout -q main", shop)
+    await runner.start(projects={"shop": {"path": str(shop)}}, default_project="shop")
+    await runner.say("hello")
+    assert "Not in this diff" not in (await diff(runner))[0]
+    await runner.say(
+        f"sh git checkout -qb side; echo a >lib/code; {SAVE}; git checkout -q -; "
+        f"echo b >lib/code; {GIT} stash -q; git worktree add -q ~/fix"
+    )
+    places = "the stash; commits on the branch `side`; any work in the worktree `/"
+    assert f"Not in this diff: {places}" in (await diff(runner))[0]
+    await runner.say(f"sh echo c >lib/code; {SAVE}; {GIT} rebase side; true")
+    text, patch = await diff(runner)
+    assert "A rebase is still open. There are conflicts in `lib/code`." in text
+    assert b"+<<<<<<<" in patch

@@ -21,6 +21,7 @@ from tests.contract.agents import create_repository
 from tests.harness.agents.lab import write, write_script
 from tests.unit.cowboy.runner.runner_host import WAIT_S
 from tests.unit.cowboy.runner.turns.conftest import STUB
+from tests.unit.cowboy.runner.turns.test_clones import COMMIT, run_script
 
 CLAUDE = [*STUB, "claude-agent-acp"]
 DESK_ID = "de5c0000"
@@ -239,3 +240,25 @@ async def test_a_clone_is_returned_to_and_is_safe_while_a_terminal_has_it(runner
         await open_terminal(runner, request)
         assert (await runner.run("hello", session="other")).outcome == "start_failed"
         assert Path(clone).is_dir()
+
+
+async def test_a_worktree_is_refused_unless_the_agent_starts_in_it(runner, tmp_path):
+    tree = "shop/.claude/worktrees/fix"
+    run_script(f"git init -q shop; cd shop; {COMMIT}; git worktree add -q ../{tree}", tmp_path)
+    await start(runner)
+    with pytest.raises(UsageError, match=r"git worktree .*fix, but scout would work on other"):
+        await offer(runner, f"{tree}/src")
+    await start(runner, projects={"fix": {"path": str(tmp_path / tree), "checkout": "shared"}})
+    assert "Your terminal offers" in await offer(runner, tree)
+
+
+@pytest.mark.suite("ci")
+async def test_a_chat_moves_between_its_clone_and_the_newly_shared_original(runner, tmp_path):
+    project = create_repository(tmp_path / "docs", index="x")
+    await start(runner, projects={"docs": project})
+    clone = (await runner.say("!project docs show cwd", **DIRECT)).split()[-1]
+    await start(runner, projects={"docs": project | {"checkout": "shared"}})
+    await offer(runner, "docs")
+    for word, folder in (("accept", project["path"]), ("back", clone), ("back", project["path"])):
+        await runner.say(f"!handoff {word}", **DIRECT)
+        assert await runner.say("show cwd", **DIRECT) == folder
