@@ -11,7 +11,7 @@ from corral.cowboy.runner.acp.workspaces import checkouts
 from corral.cowboy.runner.plan import session_uuid
 from corral.cowboy.runner.protocol import AGENT_BUSY, Clones, Finished, Go, ListClones
 from tests.unit.cowboy.runner.runner_host import AGENT
-from tests.unit.cowboy.runner.turns.test_clones import COMMIT, WORK, run_script
+from tests.unit.cowboy.runner.turns.test_clones import COMMIT, WORK, run_script, share
 from tests.unit.cowboy.runner.turns.test_clones import source as source  # noqa: PLC0414  a fixture
 
 pytestmark = [pytest.mark.suite("full"), pytest.mark.usefixtures("source")]
@@ -151,3 +151,13 @@ async def test_a_clone_in_which_git_hangs_is_listed(runner, source, monkeypatch)
     monkeypatch.setattr(checkouts, "LISTING_TIMEOUT_S", 0.2)
     os.mkfifo(make_old_clone(runner, source, "rm .git/index") / ".git/index")
     assert [clone.work for clone in await list_clones(runner)] == [checkouts.UNKNOWN_WORK]
+
+
+async def test_a_successor_neither_enters_nor_clones_a_project_that_became_shared(runner, source):
+    clone = await read(runner, "sh touch work; pwd", FIRST)
+    await share(runner, source)
+    assert await read(runner, "sh rm work; pwd", SECOND) == clone
+    for _ in range(2):
+        assert "the project has changed" in (await runner.run("hello", **THIRD)).detail
+    await runner.say("!project shop", **THIRD)
+    assert await read(runner, "show cwd", THIRD) == str(source)
