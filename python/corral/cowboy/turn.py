@@ -65,6 +65,7 @@ class Turn:
     reply_fields: Mapping[str, bytes] | None = None  # added to the reply's outbox entry
     chat: bytes | None = None  # see `core.wire.chats`
     wants_reports: bool = False  # see `engine.phases`
+    active_at_ms: int = 0  # of its last progress; never stored
 
     @property
     def channel_key(self) -> bytes:

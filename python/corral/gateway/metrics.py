@@ -18,7 +18,7 @@ from corral.gateway.wire import Method
 NAMESPACE: Final = "gateway"
 GAUGES: Final = {
     "tasks": (("agent", "client", "state"), "Open tasks by state."),
-    "oldest_task_seconds": (("agent",), "Longest wait of a task for the agent's reply."),
+    "oldest_task_seconds": (("agent",), "Longest wait of a task for a reply or any progress."),
     "open_tasks_max": ((), "Limit on open tasks per client and agent."),
     "open_tasks": (("client",), "Open tasks of the client at its busiest agent."),
     "known_tasks": ((), "Upper estimate of stored tasks, finished ones included."),

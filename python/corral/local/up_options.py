@@ -22,6 +22,20 @@ from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 
 PROCESSES = (REDIS, RUNNER, DAEMON)
+COMMON_OPTIONS = (
+    "--bridge",
+    "--account",
+    "--allow",
+    "--preset",
+    "--env",
+    "--model-url",
+    "--model",
+    "--isolate",
+    "--sandbox-tools",
+    "--project",
+    "--unattended",
+    "--save",
+)
 NOW_HELP = "interrupt running turns, instead of waiting up to five minutes for them"
 DESCRIPTION = """\
 Run a local deployment {when}.
@@ -37,7 +51,7 @@ examples:
 
   Claude Code in a sandbox, with a Matrix account that your phone can reach:
     %(prog)s --preset claude --env ANTHROPIC_API_KEY \\
-      --sandbox --account @bot:example.org --allow @me:example.org
+      --isolate --account @bot:example.org --allow @me:example.org
 """
 
 
@@ -240,12 +254,26 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
     add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
     add("--agent", default=AGENT_NAME, help="a built-in agent (default: %(default)s)")
     add("--server", choices=["redis", "valkey"], help="default: the first one found")
+    _lead_with_common_options(parser)
     return parser
+
+
+def _lead_with_common_options(parser: argparse.ArgumentParser) -> None:
+    """Each module adds its own options, and argparse has no public way to regroup them."""
+    groups = parser._action_groups
+    first = parser.add_argument_group("to get started")
+    groups.insert(0, groups.pop())
+    for flag in COMMON_OPTIONS:
+        action = parser._option_string_actions[flag]
+        for group in groups:
+            if action in group._group_actions:
+                group._group_actions.remove(action)
+        first._group_actions.append(action)
 
 
 def _add_matrix_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument_group("with Matrix").add_argument
-    add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")
+    add("--bridge", action="store_true", help="run a local Matrix server, with its bridge")
     add("--a2a", type=own_agent.http_url, metavar="URL", help="bridge to this A2A server")
     add("--a2a-token-file", type=Path, metavar="FILE", help="the bearer token for --a2a")
     add(

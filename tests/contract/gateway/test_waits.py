@@ -103,3 +103,11 @@ async def test_neither_waiting_nor_sleeping_uses_a_turns_time(gateway):
     assert not await gateway.take_deliveries("scout", 9)
     await pass_time(gateway, DAY_S)
     assert await gateway.take_deliveries("scout", 9)
+
+
+async def test_progress_restarts_the_wait_that_an_alert_reads(gateway):
+    await report(gateway, corral_phase="started")
+    await pass_time(gateway, 7_200)
+    await report(gateway, content="so far")
+    await pass_time(gateway, 5)
+    assert gateway.clock.wall_ms() - (await gateway.count_tasks()).oldest_ms["scout"] == 5_000

@@ -10,6 +10,7 @@ Directives in the newest user message select the response:
 | `CALL{{tool json }}` | call the tool whose name ends in `tool`                         |
 | `THEN{{text}}`       | after the tool's result, reply as if to `SAY{{text}}`           |
 | `NEXT`               | separates tool calls that follow one another                    |
+| `RESUME`             | make each of those calls once, whatever prompts come in between |
 | `LINES20`            | stream 20 numbered lines before the reply                       |
 | `HOLD{{gate}}`       | stop halfway until the file DIRECTORY/gate exists               |
 | `DRAFT{{gate}}`      | likewise, in the input of the last tool call (Anthropic only)   |
@@ -187,6 +188,20 @@ def reply_chunks(prompt, body, directory):
     yield f"remembered: {','.join(words) or 'nothing'}" if said is None else said
 
 
+def resume_task(messages, body, directory):
+    """Go on after the results in the history. A step's `HOLD` comes before its call."""
+    task = next((text for role, text in messages if role == "user" and " RESUME" in text), None)
+    if task is None:
+        return None
+    steps = task.split(" NEXT ")[[role for role, _ in messages].count("tool") :]
+    if not steps:
+        return Response([argument("THEN", task)])
+    if gate := argument("HOLD", steps[0]):
+        (directory / f"{gate}.held").touch()
+        until((directory / gate).exists, HOLD_MAX_S, f"the gate {gate}")
+    return tool_call(steps[0], body)
+
+
 def find_ending(body):
     """Return `CUT` or `EMPTY`. Either lasts through the agent's own prompts, until a `SAY`."""
     found = re.findall(r"\b(CUT|EMPTY|SAY)\{\{", json.dumps(body))
@@ -328,7 +343,6 @@ class Handler(BaseHTTPRequestHandler):
     def converse(self, body):
         messages = [("user", ""), *transcript(body)]
         role, text = messages[-1]
-        prompt = next(written for author, written in reversed(messages) if author == "user")
         tools, directory = offered_tools(body), self.server.directory
         if not tools or "format" in (body.get("text") or {}) or "SUGGESTION MODE" in text:
             role = "housekeeping"  # the agent's own request, such as for a title
@@ -349,6 +363,15 @@ class Handler(BaseHTTPRequestHandler):
             chunks = ["half an answ"] if ending == "CUT" else []
             self.respond(Response(chunks, is_cut=ending == "CUT"), body)
             return
+        if role != "running script" and (step := resume_task(messages, body, directory)):
+            self.respond(step, body)
+        else:
+            self.follow_directives(messages, body)
+
+    def follow_directives(self, messages, body):
+        role, text = messages[-1]
+        prompt = next(written for author, written in reversed(messages) if author == "user")
+        directory = self.server.directory
         call = tool_call(text, body) if role == "user" else None
         if role == "running script":  # after 30 s, also of waiting for an approval
             self.respond(call_tool("wait", {"cell_id": text}, body), body)

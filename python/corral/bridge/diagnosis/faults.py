@@ -34,7 +34,7 @@ _CAUSES: Final[Mapping[str, str]] = {
     Reason.CALL_UNCERTAIN: "the connection to the agent broke",
     Reason.ROOM_REFUSED: "the room refused the reply",
 }
-_OVERDUE: Final = f"no reply for {OVERDUE_MS // 60_000} minutes"
+_OVERDUE: Final = f"no activity and no reply for {OVERDUE_MS // 60_000} minutes"
 # By a job's error code, or else by its state.
 _OBSTACLES: Final = {
     **{code: f"the agent is offline ({code})" for code in OFFLINE_CODES},

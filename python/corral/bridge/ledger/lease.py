@@ -142,8 +142,8 @@ class LeasedJob:
         if cost > self.job.cost:
             await self.change("spent", cost)
 
-    async def record_poll(self) -> None:
-        await self.change("polled")
+    async def record_poll(self, *, has_news: bool = False) -> None:
+        await self.change("polled", has_news)
 
     async def record_unstarted_task(self) -> None:
         """Record a poll which found that the agent cannot start the task."""

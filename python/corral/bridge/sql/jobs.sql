@@ -136,10 +136,10 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: polled
--- A successful poll resets the failure counts.
+-- A successful poll resets the failure counts. $4: it has found news.
 UPDATE bridge_delegations
    SET generation = generation + 1, polls = polls + 1, failures = 0, faults = 0, error_code = NULL,
-       poll_failures = 0
+       poll_failures = 0, active_at = CASE WHEN $4 THEN statement_timestamp() ELSE active_at END
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
 RETURNING *;
 
@@ -172,7 +172,8 @@ RETURNING *;
 -- The host was suspended for $4, which is no run time.
 UPDATE bridge_delegations
    SET generation = generation + 1, deadline_at = deadline_at + $4::interval,
-       task_known_at = task_known_at + $4::interval, running_since = running_since + $4::interval
+       task_known_at = task_known_at + $4::interval, running_since = running_since + $4::interval,
+       active_at = active_at + $4::interval
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
 RETURNING *;
 

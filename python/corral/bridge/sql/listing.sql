@@ -27,7 +27,7 @@ WITH requests AS (
                WHEN held AND state = 'awaiting_task'
                  OR coalesce(next_task_id, task_id) = ANY ($10::text[]) THEN 'held'
                WHEN state = 'awaiting_input' THEN 'question'
-               -- It keeps failing, or its worker is gone, or it has no reply for too long.
+               -- It keeps failing, or its worker is gone, or it has no activity for too long.
                -- A refused token or a full agent sets a code, but counts no failure.
                WHEN (greatest(failures, poll_failures) > 0
                      OR state <> 'reply_pending' AND error_code <> 'rate_limited'
@@ -37,7 +37,7 @@ WITH requests AS (
                  -- The time in the queue and before an answer does not count.
                  OR state <> 'pending'
                 AND coalesce(wait_cause, '') NOT IN ('busy', 'questions', 'conversation', 'terminal')
-                AND greatest(created_at, prepared_at, task_known_at, reply_pending_at)
+                AND greatest(created_at, prepared_at, task_known_at, active_at, reply_pending_at)
                     < now() - $13::interval THEN 'stuck'
                WHEN wait_cause IS NOT NULL THEN 'queued'
                WHEN state <> 'pending' THEN 'running'

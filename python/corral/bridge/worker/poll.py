@@ -203,7 +203,7 @@ async def _apply_status(
     if await _is_unpublished(run, view, age_s):
         await run.lease.record_unstarted_task()
     else:
-        await run.lease.record_poll()
+        await run.lease.record_poll(has_news=progress.silence.observe(view, age_s))
     if view.wait is None:
         await progress.show(view, age_s)
 

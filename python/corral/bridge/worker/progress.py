@@ -41,7 +41,7 @@ class Progress:
         self._statuses: set[str] = set()
         self._shown = ""
         self._next_edit = -math.inf
-        self._silence = Silence(machine)
+        self.silence = Silence(machine)
         self._has_final_edit: bool | None = None  # from before a restore; None: not checked yet
 
     async def show(self, view: TaskView, age_s: float) -> None:
@@ -50,7 +50,7 @@ class Progress:
         step = ""
         silence = ""
         if run.policy.limits.progress_posts_max:
-            silence = await self._silence.describe(view, age_s)
+            silence = await self.silence.describe(view, age_s)
             sentences = (format_todo(view.todo), format_step(view.text), silence)
             step = " ".join(sentence for sentence in sentences if sentence)
         if step != (run.job.step or ""):

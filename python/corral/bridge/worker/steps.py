@@ -50,25 +50,31 @@ class Silence:
         self._since = datetime.now(UTC)
         self._is_reporting = False
 
-    async def describe(self, view: TaskView, age_s: float) -> str:
-        """Return a sentence if an agent that reports progress has not done so for a while."""
-        run = self._run
+    def observe(self, view: TaskView, age_s: float) -> bool:
+        """Return whether an agent that reports progress has done so since the last call."""
         now = datetime.now(UTC)
+        has_changed = False
         if self._report is None:  # the silence may be older than this lease
             with contextlib.suppress(ValueError, TypeError):
                 reported = min(datetime.fromisoformat(view.status_time), now)
                 self._since = max(reported, now - timedelta(seconds=age_s))
         elif self._report != (view, view.status_time):  # views compare without their time
             self._since = now
+            has_changed = True
         self._report = (view, view.status_time)
         if view.reports_progress is not None:
             self._is_reporting = view.reports_progress
         elif view.text.strip() or view.artifacts or view.todo:
             self._is_reporting = True
-        silent_s = (now - self._since).total_seconds()
+        return has_changed and self._is_reporting
+
+    async def describe(self, view: TaskView, age_s: float) -> str:
+        """Return a sentence if an agent that reports progress has not done so for a while."""
+        self.observe(view, age_s)
+        silent_s = (datetime.now(UTC) - self._since).total_seconds()
         if not self._is_reporting or silent_s < SILENT_AFTER_S:
             return ""
-        limits = await run.read_schedule_limits()
+        limits = await self._run.read_schedule_limits()
         zone = await asyncio.to_thread(find_zone, limits.time_zone)
         return f"{SILENT} {self._since.astimezone(zone):%H:%M %Z}, {_format_silence(silent_s)}."
 

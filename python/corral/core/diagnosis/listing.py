@@ -23,7 +23,7 @@ NAME_MAX_CHARS: Final = 255
 ROW_MAX: Final = 2**63 - 1
 FAILURE_SHOWN_MS: Final = 24 * 3_600_000  # for a failure that no command resolves
 STALLED_MS: Final = 60_000  # without progress in a step that takes a moment
-OVERDUE_MS: Final = 65 * 60_000  # without a reply: longer than a preset's turn. Also in the alerts
+OVERDUE_MS: Final = 65 * 60_000  # without activity. Also in the alerts
 
 
 class State(StrEnum):
@@ -149,6 +149,7 @@ async def read_requests(
         "stalled_ms": STALLED_MS,
         "overdue_ms": OVERDUE_MS,
         "queued": "[]",
+        "active": "[]",
         **more,
     }
 

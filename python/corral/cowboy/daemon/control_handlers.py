@@ -353,8 +353,8 @@ class ControlHandlers:
         engine = self._daemon.engines[name]
         session = self._daemon.sessions[name]
         open_turns = engine.machine.turns
-        oldest = open_turns.oldest_unanswered()
-        age_ms = engine.shared.sleep_log.measure_awake_ms(oldest.received_at_ms) if oldest else 0
+        times_ms = open_turns.list_activity_ms().values()
+        age_ms = engine.shared.sleep_log.measure_awake_ms(min(times_ms)) if times_ms else 0
         poll_age_s = self._poll_age_s(session)
         turns = list(open_turns.open.values())
         return {

@@ -117,7 +117,11 @@ class LookupHandlers:
         engines = list(self._daemon.engines.values())
         sleep_log = engines[0].shared.sleep_log
         waits: list[tuple[int, Wait]] = []
+        overdue_ms = sleep_log.stretch_ms(listing.OVERDUE_MS)
+        active: list[int] = []
         for engine in engines:
+            times = engine.machine.turns.list_activity_ms()
+            active += [row for row, at_ms in times.items() if at_ms >= query.now_ms - overdue_ms]
             waits += engine.machine.turns.waits.items()
         async with await self._open_reader() as reader:
             response = await listing.read_requests(
@@ -128,7 +132,8 @@ class LookupHandlers:
                 name=agent,
                 queued=json.dumps([row for row, wait in waits if wait is not Wait.AGENT]),
                 stalled_ms=sleep_log.stretch_ms(listing.STALLED_MS),
-                overdue_ms=sleep_log.stretch_ms(listing.OVERDUE_MS),
+                overdue_ms=overdue_ms,
+                active=json.dumps(active),
             )
         return response | {"blocked": [f"{agent}.{source}" for source in blocked]}
 

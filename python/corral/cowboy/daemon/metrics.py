@@ -17,7 +17,7 @@ SOURCE: Final = {
     "parked_turns": "Turns whose content still waits in Redis.",
     "backlog_max": "Open turns at which reading stops.",
     "unanswered_turns": "Acknowledged turns that have no reply yet.",
-    "oldest_unanswered_seconds": "Age of the oldest message without a reply.",
+    "oldest_unanswered_seconds": "Longest wait of a message for a reply or any progress.",
     "failed_runs": "Runs that have failed since the last one succeeded, up to 100.",
     "disk_nearly_full": "1 if the ledger's disk is nearly full.",
 }

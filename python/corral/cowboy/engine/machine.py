@@ -350,6 +350,7 @@ class TurnMachine:
         """Pass a running turn's progress on to the outbox, if the source has opted in."""
         turn = self.find_dispatched(turn_id, attempt)
         if turn is not None and self.config.progress:
+            turn.active_at_ms = self.batch.now_ms
             self.batch.progress[turn] = (text, activity, b"", facts)
 
     def on_withdrawn(self, turn: Turn | None, approval: bytes) -> None:

@@ -343,3 +343,17 @@ class OpenTurns:
         """Return the oldest open message turn without a confirmed reply."""
         waiting = [t for t in list(self.open.values()) if not t.terminal and t.kind is Kind.MESSAGE]
         return min(waiting, key=lambda turn: turn.received_at_ms, default=None)
+
+    def list_activity_ms(self) -> dict[int, int]:
+        """Return when each unanswered message last had activity, by row.
+
+        One that waits for its start has that of the turns ahead of it.
+        """
+        turns = [turn for turn in list(self.open.values()) if not turn.terminal]
+        latest_ms = max((turn.active_at_ms for turn in turns), default=0)
+        times = {}
+        for turn in turns:
+            active_ms = turn.active_at_ms if turn.starts else latest_ms
+            if turn.kind is Kind.MESSAGE:
+                times[turn.row] = max(turn.received_at_ms, active_ms)
+        return times

@@ -17,7 +17,8 @@ WITH marked AS (
          CASE
            WHEN state = 'held' THEN 'held'
            WHEN terminal_at_ms IS NULL THEN CASE
-             WHEN coalesce(started_at_ms, received_at_ms) < :now_ms - :overdue_ms THEN 'stuck'
+             WHEN coalesce(started_at_ms, received_at_ms) < :now_ms - :overdue_ms
+               AND id NOT IN (SELECT value FROM json_each(:active)) THEN 'stuck'
              WHEN received_at_ms < :now_ms - :stalled_ms AND source_id IN (
                SELECT id FROM sources WHERE name IN (SELECT value FROM json_each(:blocked)))
                THEN 'stuck'

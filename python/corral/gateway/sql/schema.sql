@@ -43,7 +43,7 @@ CREATE TABLE tasks (
 
   -- Its turn, as cowboy reports it
   phase           TEXT    NOT NULL DEFAULT '',  -- what it waits for, or 'started'
-  since_ms        INTEGER NOT NULL DEFAULT 0,  -- when the turn started
+  since_ms        INTEGER NOT NULL DEFAULT 0,  -- when the turn started, or last reported progress
   -- 'requested' after a timeout, until cowboy confirms with 'started' or 'not_started'
   stop            TEXT    NOT NULL DEFAULT '',
   actions         TEXT    NOT NULL DEFAULT '',  -- content: the tool calls of a stopped turn

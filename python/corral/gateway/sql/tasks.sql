@@ -52,7 +52,7 @@ INSERT INTO deliveries (task, kind, message) VALUES (:task, :kind, :message);
 -- name: move
 UPDATE tasks SET state = :to, generation = generation + 1, text = :text, changed_at_ms = :now_ms,
                  notice = :notice, partial = '', approval = '', expires_at_ms = NULL, phase = :phase,
-                 since_ms = iif(:phase = 'started' AND phase <> 'started', :now_ms, since_ms), stop = '',
+                 since_ms = iif(:phase = 'started', :now_ms, since_ms), stop = '',
                  facts = ''
 WHERE id = :task AND state = :from AND generation = :generation;
 

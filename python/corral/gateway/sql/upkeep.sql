@@ -57,11 +57,14 @@ DELETE FROM answers WHERE (agent, outbox_id) IN (
 -- name: count_all
 SELECT coalesce((SELECT max(id) FROM tasks) - (SELECT min(id) FROM tasks) + 1, 0) AS tasks;
 
+-- A task that is queued behind others has their progress.
 -- name: gauge_tasks
-SELECT agent, client, state, count(*) AS tasks,
-       min(max(since_ms, (SELECT max(at_ms) FROM messages WHERE task = tasks.id))) AS oldest_ms
-FROM tasks INDEXED BY open_tasks
-WHERE state IN ('submitted', 'working', 'input-required') GROUP BY agent, client, state;
+SELECT agent, client, state, count(*) AS tasks, min(active_ms) AS oldest_ms FROM (
+  SELECT agent, client, state,
+         max(iif(phase IN ('busy', 'conversation'), max(since_ms) OVER (PARTITION BY agent), since_ms),
+             (SELECT max(at_ms) FROM messages WHERE task = tasks.id)) AS active_ms
+  FROM tasks INDEXED BY open_tasks WHERE state IN ('submitted', 'working', 'input-required')
+) GROUP BY agent, client, state;
 
 -- name: gauge_deliveries
 SELECT t.agent, count(*) AS deliveries, min(t.changed_at_ms) AS oldest_ms

@@ -32,7 +32,12 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     )
     add = group.add_argument
     add_secret = group.add_mutually_exclusive_group().add_argument
-    add("--account", type=_parse_user_id, metavar="USER", help="the agent's, not your own")
+    add(
+        "--account",
+        type=_parse_user_id,
+        metavar="USER",
+        help="the agent's Matrix account, not your own",
+    )
     add_secret("--password-file", type=Path, metavar="FILE", help="the account's password")
     add_secret("--token-file", type=Path, metavar="FILE", help="an access token instead")
     add(

@@ -36,6 +36,7 @@ from corral.local.config import (
     sandbox_tools,
     sandboxes,
     toml_text,
+    unattended,
 )
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
@@ -190,6 +191,7 @@ class Configuration:
                     agent.check()
                 sandboxes.warn_of_hidden(name, agent)
                 isolation.announce_limits(name, agent, self.directory)
+                unattended.announce_freedom(name, agent, bridge)
             except (CorralError, OSError) as error:
                 is_other_agent = names_agent and name != self.program_agent
                 if only_warn or (is_other_agent and _list_unset(agent)):
@@ -328,6 +330,8 @@ def _patch_agent(
         table = {key: table[key] for key in table if amends and key in agents.PROGRAM_KEYS}
     if program:
         saved_to = file.path if amends else None
+        if getattr(given, "unattended", False):
+            unattended.drop_reviewed_mode(table)
         table = flags.patch_program(table, program, name, file.path.parent, saved_to)
     if table and agents.has_sandbox(old) and (program or not agents.has_sandbox(table)):
         table |= {key: old[key] for key in own_agent.SANDBOX_KEYS if key in old}

@@ -12,7 +12,7 @@ from corral.core import files
 from corral.core.errors import ConfigError, UsageError
 from corral.cowboy import presets
 from corral.cowboy.config import BACKGROUND_TIMEOUT_MAX_S, AcpRunner
-from corral.local.config import agents, expanded_presets, hand_edits, last_start
+from corral.local.config import agents, expanded_presets, hand_edits, last_start, unattended
 from corral.local.config.paths import locate, locate_command
 from corral.local.config.toml_text import Tables
 from corral.local.stack import projects
@@ -45,10 +45,15 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     )
     add = group.add_argument
     add("--acp", action="store_true", help="COMMAND speaks the Agent Client Protocol")
-    add("--preset", choices=sorted(presets.load()), help="run this ACP agent")
+    add("--preset", choices=sorted(presets.load()), help="run this coding agent")
     add("--permissions", choices=["ask", "deny", "allow"], help="for ACP tool calls (default: ask)")
     add("--mode", metavar="NAME", help="the ACP agent's mode, such as Claude's auto")
     add("--auto-continue", action="store_true", help="continue after a usage limit or a kill")
+    add(
+        "--unattended",
+        action="store_true",
+        help="for a night's work: --isolate, --auto-continue, a reviewed mode and 8-hour turns",
+    )
     add("--allow-always", action="store_true", help='let a sender answer "always" to a tool call')
     add("--allow-mode", action="append", metavar="ID", help="permit this `!mode`; repeatable")
     _add_workspace_options(add)
@@ -152,6 +157,8 @@ def patch_settings(table: Tables, given: argparse.Namespace, *, merges: bool) ->
         for key in changes.keys() & {"projects", "mcp_servers"}:
             changes[key] = _merge_members(table.get(key, {}), changes[key])
     changes |= _read_sandbox_switch(table, given)
+    if getattr(given, "unattended", False):
+        changes |= unattended.choose_settings(table | changes)
     table |= changes
     if not merges and table.get("sandbox") is False:
         for key in SANDBOX_KEYS:
@@ -223,7 +230,7 @@ def _read_sandbox_switch(table: Tables, given: argparse.Namespace) -> Tables:
     has_paths = any(getattr(given, key, None) for key in (*SANDBOX_LISTS, "sandbox_tools"))
     if (wanted or has_paths) and not agents.runs_here(table):
         raise UsageError(
-            "--sandbox needs an agent that Corral starts",
+            "a sandbox needs an agent that Corral starts",
             hint="add --preset, --model-url or -- COMMAND; it cannot confine an --a2a server",
         )
     is_confined = agents.has_sandbox(table) if wanted is None else wanted
@@ -246,6 +253,12 @@ def _read_isolate(table: Tables, given: argparse.Namespace) -> bool | None:
         if wanted:
             raise UsageError("--isolate cannot be combined with --no-sandbox")
         wanted = False
+    if getattr(given, "unattended", False) and not wanted:
+        has_sandbox = getattr(given, "sandbox", None) or table.get("sandbox")
+        if False in (wanted, table.get("isolate"), has_sandbox):
+            hint = "pass --isolate, and neither --no-isolate nor --no-sandbox"
+            raise UsageError("--unattended needs isolation, which is turned off", hint=hint)
+        wanted = True
     is_isolated = table.get("isolate") if wanted is None else wanted
     if getattr(given, "allow_host", None) and not is_isolated:
         raise UsageError("--allow-host needs --isolate")

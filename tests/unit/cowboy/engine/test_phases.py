@@ -149,3 +149,13 @@ def test_a_safe_stop_is_reported_only_if_no_policy_acts_on_the_turn(policy, sent
     model.talk()
     model.settle_all()
     assert [decode(one["corral_facts"]).failure.safe_stop_ms for one in model.redis.outbox] == sent
+
+
+def test_progress_is_activity_for_its_turn_and_those_that_wait():
+    model = ModelDeployment(runner="acp", progress=True)
+    active, waiting, silent = (model.turn(ask(model, name)) for name in (b"a", b"a", b"b"))
+    model.later(1_000)
+    model.driver.on_runner_event(Progress(active.id, 1, b"", b""))
+    model.tick()
+    times = model.driver.machine.turns.list_activity_ms()
+    assert times[active.row] == times[waiting.row] > times[silent.row]

@@ -74,6 +74,7 @@ CREATE TABLE bridge_delegations (
     task_id            text,  -- written once
     next_task_id       text,  -- some agents continue in a new task after an answer
     task_known_at      timestamptz,  -- the polls' backoff starts here; an answer resets it
+    active_at          timestamptz,  -- when a poll last found news of the agent's work
     deadline_at        timestamptz,  -- NULL while a question is open
     deadline_left      interval,  -- the time that the task has after the answer
     polls              bigint      NOT NULL DEFAULT 0,

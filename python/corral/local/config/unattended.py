@@ -1,0 +1,94 @@
+"""`--unattended`: the ordinary settings that it stands for, and what a start says about them."""
+
+import sys
+from collections.abc import Mapping
+from typing import Any, Final
+
+from corral.core.errors import UsageError
+from corral.core.text import printable
+from corral.cowboy.runner.acp.markdown import format_duration
+from corral.cowboy.vendors.default import Freedom, Vendor
+from corral.cowboy.vendors.modes import find_freedom
+from corral.cowboy.vendors.registry import find_command_vendor, find_vendor
+from corral.local.config import agents
+from corral.local.config.expanded_presets import find_preset, read_preset
+from corral.local.config.toml_text import Tables
+from corral.local.stack.own_agent import OwnAgent
+
+TURN_TIMEOUT_S: Final = 8 * 3600
+
+
+def choose_settings(table: Tables) -> Tables:
+    """Return what the flag adds to an isolated agent's table. The user's own values stay."""
+    if agents.read_kind(table) != "acp":
+        raise UsageError("--unattended needs a coding agent", hint="add --preset or --acp")
+    preset_name = table.get("preset") or find_preset(table)
+    preset = read_preset(preset_name) if preset_name else {}
+    own = set(table)
+    if "preset" not in table:  # an earlier release may have copied the preset's values
+        own = {key for key in table if table[key] != preset.get(key)}
+
+    settings: Tables = {"auto_continue": True, "turn_timeout_s": TURN_TIMEOUT_S}
+    vendor = find_command_vendor(table.get("command") or preset.get("command", ()))
+    variables = dict(table.get("environment", {}).items() - preset.get("environment", {}).items())
+    has_own_default = vendor.find_default_mode(variables) != vendor.find_default_mode({})
+    if (mode := _find_reviewed_mode(vendor)) and not has_own_default:
+        settings["mode"] = mode
+    if len(projects := table.get("projects", {})) == 1:
+        (settings["default_project"],) = projects
+    return {key: value for key, value in settings.items() if key not in own}
+
+
+def drop_reviewed_mode(table: Tables) -> None:
+    """Call it before the table gets a program, whose reviewed mode may have another name."""
+    vendor = find_vendor(table.get("preset", ""))
+    if table.get("mode") == _find_reviewed_mode(vendor):
+        del table["mode"]
+
+
+def _find_reviewed_mode(vendor: Vendor) -> str:
+    modes = [mode for mode, freedom in vendor.mode_freedom.items() if freedom is Freedom.REVIEWED]
+    return modes[0] if modes else ""
+
+
+def announce_freedom(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> None:
+    """Say what an agent with these settings does while nobody watches. `bridge` may be empty."""
+    runner = agent.runner
+    if not (agent.isolate and "auto_continue" in runner):
+        return
+    lines = [f"up: {name} works unattended", _describe_approvals(runner)]
+    turn = f"A turn may take {format_duration(agent.turn_timeout_s)}"
+    if not runner["auto_continue"]:
+        lines.append(f"{turn}. With auto_continue = false, a failure waits for a person.")
+    elif bridge:
+        lines.append(f"{turn}, and a chat's task is retried by itself.")
+    else:
+        lines.append(f"{turn}. Only a bridge retries a task, and none runs here.")
+    if project := runner.get("default_project"):
+        lines.append(f"New conversations start in the default project, {project}.")
+    jobs = [
+        f"the {kind} {job}"
+        for kind in ("webhook", "schedule")
+        for job, settings in bridge.get(f"{kind}s", {}).items()
+        if settings.get("agent") == name
+    ]
+    if bridge:
+        jobs.append("schedules made in a chat")
+        lines.append(f"These get the same rights: {', '.join(jobs)}.")
+    lines.append("No budget stops a running turn, so set a spend limit at your provider.")
+    print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)
+
+
+def _describe_approvals(runner: Mapping[str, Any]) -> str:
+    vendor = find_command_vendor(runner["command"])
+    mode = runner.get("mode") or vendor.find_default_mode(runner.get("environment", {}))
+    freedom = find_freedom(mode, vendor)
+    if runner.get("permissions") == "allow" or freedom is Freedom.FULL:
+        return "By your own settings, it runs every command unasked, without a review."
+    fate = "are denied" if runner.get("permissions") == "deny" else "still wait for a person"
+    if freedom is Freedom.REVIEWED:
+        return (
+            f"In the mode {mode}, it edits, runs commands and pushes unasked if a model's review "
+            f"agrees. Other approvals {fate}."
+        )
+    return f"It is in no reviewed mode, so approvals {fate}."

@@ -1,0 +1,161 @@
+"""The how-to's night: one message in an encrypted room becomes a pushed branch, and nobody helps.
+
+An ordinary user runs Corral in the lab, with `corral up` for the service. Waits are cut short.
+"""
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from corral.bridge.ledger.database import Target
+from corral.cowboy.runner.supervision import processes
+from corral.local.servers.postgres import PostgresServer
+from tests.contract.agents import lines
+from tests.contract.conftest import reachable
+from tests.contract.local.test_account import BOT, accept_chat, alice, bot, server
+from tests.crash.test_chain_continuations import make_due
+from tests.crash.test_real_isolation import KEY, lab, list_options
+from tests.crash.test_real_private_home import run_script, set_up_account, start_sshd
+from tests.crash.test_real_sandbox import open_shell
+from tests.crash.test_real_work import call
+from tests.harness.agents.lab import write, write_script
+from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
+from tests.harness.bridge.nio_person import shown
+from tests.lint.repository import ROOT
+
+__all__ = ["alice", "bot", "lab", "reachable", "server"]
+pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(1200)]
+WAIT_S = 120
+STEP = """echo $1 >>steps
+case $1 in
+push) git add steps && git commit -qm night && git push origin HEAD:night ;;
+*) until test -e $1.go; do sleep 0.2; done ;;
+esac"""
+
+
+def read_options(agent):
+    """Return the how-to's options, without the key, which comes from a file here."""
+    page = (ROOT / "docs/how-to/overnight.md").read_text().replace("\\\n", "")
+    line = re.search(r"corral service install (.*) --env \w+", page)[1].replace("claude", agent)
+    return shlex.split(line.replace("@bot:example.org", BOT).replace("@me:example.org", ALICE))
+
+
+def compose_task(agent):
+    background = call("Bash", command="./step suite", run_in_background=True)
+    if agent == "codex":
+        background = call("exec_command", cmd="./step suite", yield_time_ms=500)
+    steps = ["RUN{{./step write}}", "RUN{{./step fix}}", background, "RUN{{./step lint}}"]
+    steps.append("HOLD{{killed}} RUN{{./step push}} ESCALATE")
+    return " NEXT ".join(steps) + " THEN{{I have pushed.}} REVIEW{{allow}} RESUME"
+
+
+def prepare_machine(lab, server):
+    """Return the user's shell. The homeserver is on the lab's port 8008."""
+    write_script(lab.work / "step", STEP)
+    write(lab.home / "password", BOT_PASSWORD)
+    shell = open_shell(lab)
+    set_up_account(lab)
+    start_sshd(lab, "host")
+    commit = f"cd {lab.work}; git add .; git commit -qm start; git push -qu origin HEAD"
+    run_script(lab, f"{commit}; mkdir ~/src; mv {lab.work} ~/src; mkdir {lab.work}")
+    link = lab.root / "matrix.sock"
+    outside = ["socat", f"UNIX-LISTEN:{link},fork", server.url.replace("http://", "TCP:")]
+    inside = lab.command("socat", "TCP-LISTEN:8008,fork,bind=127.0.0.1", f"UNIX:{link}")
+    for relay in (outside, inside):
+        lab.callback(lab.enter_context(subprocess.Popen(relay, cwd="/")).kill)
+    return shell
+
+
+def kill_everything(top):
+    table = processes.read_table()
+    below = [one for one in table.values() if table[top] in processes.list_ancestors(one, table)]
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for process in (table[top], *below):
+            processes.send_signal(process, number)
+
+
+@pytest.mark.parametrize(
+    ("agent", "variable"), [("claude", "CLAUDE_CODE_OAUTH_TOKEN"), ("codex", "OPENAI_API_KEY")]
+)
+async def test_one_message_becomes_a_pushed_branch(
+    lab, server, bot, alice, agent, variable, blockbuster
+):
+    blockbuster.deactivate()
+    base = lab.home / "up"
+
+    def list_posts():
+        messages = alice.messages(room, BOT)[1:]  # after the welcome
+        return [shown(one)["body"] for one in messages if "corral.partial" not in one["content"]]
+
+    async def wait_for(condition, what):
+        def check():
+            assert not re.search(r"!retry|\*\*yes\*\*", str(list_posts())), list_posts()
+            return condition()
+
+        try:
+            return await alice.until(check, what, WAIT_S)
+        finally:
+            print(what, list_posts())  # noqa: T201  shown if the test fails
+
+    async def reach_step(name):
+        def find_gate():
+            logs = base.glob("agents/**/checkouts-scout/a2a/*/steps")
+            return next((log.with_name(f"{name}.go") for log in logs if name in lines(log)), None)
+
+        return await wait_for(find_gate, name)
+
+    ledger = SimpleNamespace(ledger=Target(PostgresServer(base / "pg").dsn("bridge")))
+    shell = prepare_machine(lab, server)
+    write(lab.home / "hurry", "CLAUDE_CODE_MAX_RETRIES=1")
+    options = [*read_options(agent), *list_options(lab, variable), "--env-file=~/hurry", "--save"]
+    with shell.up(
+        *options, "--homeserver=http://127.0.0.1:8008", "--password-file=~/password"
+    ) as up:
+        assert "No budget stops a running turn" in shell.printed
+        public = shell.run("sandbox", f"--dir={base}", "--ssh-key").stdout
+        write(lab.home / ".ssh/authorized_keys", public)
+        # Claude's review is a part of Anthropic's API, which the scripted model lacks.
+        rule = {"permissions": {"allow": ["Bash(./step:*)"]}}
+        if agent == "claude":
+            write(base / "homes/scout/.claude/settings.json", rule)
+        room = await accept_chat(alice)
+        assert alice.client.rooms[room].encrypted
+        await alice.say(room, compose_task(agent))
+
+        gate = await reach_step("write")
+        with lab.usage_limit(time.time() + 3_600):
+            gate.touch()
+            await wait_for(lambda: "Usage limit" in str(list_posts()), "the limit's notice")
+        await make_due(ledger)
+        gate = await reach_step("fix")
+        with lab.outage():
+            gate.touch()
+            await wait_for(lambda: "unavailable" in str(list_posts()), "the outage's notice")
+        await make_due(ledger)
+        gate = await reach_step("lint")
+        (await reach_step("suite")).touch()
+        gate.touch()
+        await wait_for(lambda: list(base.glob("agents/**/work-scout/a2a/*.settled.txt")), "a pause")
+        await wait_for((lab.root / "model/killed.held").exists, "the model's next request")
+        kill_everything(up.pid)
+    lab.release("killed")
+
+    with shell.up(f"--dir={base}"):
+        await wait_for(lambda: "I have pushed." in str(list_posts()), "the reply")
+        assert not json.loads(
+            shell.run("messages", f"--dir={base}", "--attention", "--json").stdout
+        )["total"]
+    pushed = run_script(lab, "git -C ~/shop.git show night:steps").split()
+    assert sorted(pushed) == ["fix", "lint", "push", "suite", "write"]
+    notices = list_posts()[:-1]
+    assert len(notices) == 3, notices
+    assert len(" ".join(notices).split()) < 60, notices
+    assert not alice.client.invited_rooms  # to the room for alerts
+    assert lab.list_keys(0) == {KEY}
