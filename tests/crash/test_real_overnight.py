@@ -16,7 +16,7 @@ import pytest
 
 from corral.bridge.ledger.database import Target
 from corral.cowboy.runner.supervision import processes
-from corral.local.servers.postgres import PostgresServer
+from corral.local.servers.postgres import PostgresServer, choose_postgres
 from tests.contract.agents import lines
 from tests.contract.conftest import reachable
 from tests.contract.local.test_account import BOT, accept_chat, alice, bot, server
@@ -73,6 +73,20 @@ def prepare_machine(lab, server):
     return shell
 
 
+def give_rights(lab, shell, base):
+    public = shell.run("sandbox", f"--dir={base}", "--ssh-key").stdout
+    write(lab.home / ".ssh/authorized_keys", public)
+    # Claude's review is a part of Anthropic's API, which the scripted model lacks.
+    rule = json.dumps({"permissions": {"allow": ["Bash(./step:*)"]}})
+    script = f"mkdir -p ~/.claude; echo '{rule}' >~/.claude/settings.json"
+    shell.run("sandbox", f"--dir={base}", "--", "sh", "-c", script)
+
+
+async def skip_wait(base):
+    dsn = PostgresServer(base / "pg", choose_postgres(base / "pg")).dsn("bridge")
+    await make_due(SimpleNamespace(ledger=Target(dsn)))
+
+
 def kill_everything(top):
     table = processes.read_table()
     below = [one for one in table.values() if table[top] in processes.list_ancestors(one, table)]
@@ -111,7 +125,6 @@ async def test_one_message_becomes_a_pushed_branch(
 
         return await wait_for(find_gate, name)
 
-    ledger = SimpleNamespace(ledger=Target(PostgresServer(base / "pg").dsn("bridge")))
     shell = prepare_machine(lab, server)
     write(lab.home / "hurry", "CLAUDE_CODE_MAX_RETRIES=1")
     options = [*read_options(agent), *list_options(lab, variable), "--env-file=~/hurry", "--save"]
@@ -119,12 +132,7 @@ async def test_one_message_becomes_a_pushed_branch(
         *options, "--homeserver=http://127.0.0.1:8008", "--password-file=~/password"
     ) as up:
         assert "No budget stops a running turn" in shell.printed
-        public = shell.run("sandbox", f"--dir={base}", "--ssh-key").stdout
-        write(lab.home / ".ssh/authorized_keys", public)
-        # Claude's review is a part of Anthropic's API, which the scripted model lacks.
-        rule = {"permissions": {"allow": ["Bash(./step:*)"]}}
-        if agent == "claude":
-            write(base / "homes/scout/.claude/settings.json", rule)
+        give_rights(lab, shell, base)
         room = await accept_chat(alice)
         assert alice.client.rooms[room].encrypted
         await alice.say(room, compose_task(agent))
@@ -133,12 +141,12 @@ async def test_one_message_becomes_a_pushed_branch(
         with lab.usage_limit(time.time() + 3_600):
             gate.touch()
             await wait_for(lambda: "Usage limit" in str(list_posts()), "the limit's notice")
-        await make_due(ledger)
+        await skip_wait(base)
         gate = await reach_step("fix")
         with lab.outage():
             gate.touch()
             await wait_for(lambda: "unavailable" in str(list_posts()), "the outage's notice")
-        await make_due(ledger)
+        await skip_wait(base)
         gate = await reach_step("lint")
         (await reach_step("suite")).touch()
         gate.touch()
