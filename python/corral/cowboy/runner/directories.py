@@ -27,6 +27,7 @@ _SESSION_RECORDS = (
     "files",
     "unanswered",
     "interrupted",
+    "retry-notes",
     "work",
     "start",
     "refusal",

@@ -377,7 +377,7 @@ class Conversation:
         return self.stopper.describe_leftovers(self.current, is_closed=self.closing is not None)
 
     def expect_stop(self) -> None:
-        """A person has asked for the end of all its work, so `close` posts no notice."""
+        """A person has asked for its end, or gets another notice, so `close` posts none."""
         self._is_stop_wanted = True
 
     def become_remnant(self) -> None:

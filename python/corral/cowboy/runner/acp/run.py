@@ -22,6 +22,7 @@ from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.connection import Connection
 from corral.cowboy.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
 from corral.cowboy.runner.acp.errors import AgentError, explain_missing_program
+from corral.cowboy.runner.acp.output import retry_notes
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.process import MESSAGE_MAX_BYTES
 from corral.cowboy.runner.acp.questions import open_questions
@@ -187,6 +188,9 @@ class AcpRun(BaseRun):
         if conversation.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         result = self._add_retry_facts(conversation, result)
+        if result.safe_stop_ms:
+            notes = result.heard or prompt.transcript.split_notes()[0]
+            retry_notes.store_notes(conversation.workplace.channel, notes)
         result = replace(result, work=self._settle_work(conversation, result))
         is_early = prompt.has_failed_before_work and not (self._is_answer or result.work)
         if result.outcome == RunOutcome.AGENT_ERROR and is_early:
@@ -204,6 +208,11 @@ class AcpRun(BaseRun):
             return conversation.describe_leftovers()
         if result.outcome == RunOutcome.AGENT_ERROR and conversation.stays_after_error():
             return leftovers.KEPT
+        account = conversation.account
+        if result.outcome == RunOutcome.AGENT_ERROR and not (
+            account.has_own_calls or account.has_work()
+        ):
+            conversation.expect_stop()  # a turn of its own may have begun, but has done nothing
         await self._pool.stop(conversation)
         return ""
 
@@ -236,6 +245,10 @@ class AcpRun(BaseRun):
             return notice(RunOutcome.KILLED, self._note)
         if not self._is_answer:
             conversation.prompt(self._request, self._pool.wait_for_closing)
+            notes = retry_notes.take_notes(conversation.workplace.channel)
+            if self._request.origin.start_by_ms:
+                for note in notes:
+                    conversation.prompt_transcript.add_remark(note)
             return None
         question = conversation.question
         if question is None or mono_s() >= question.expires_at_s or conversation.has_exited:

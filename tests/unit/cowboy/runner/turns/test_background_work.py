@@ -183,3 +183,13 @@ async def test_turns_that_post_nothing_still_reach_the_producer(runner, monkeypa
     await say(runner, "\n".join(["end", *turns]))
     silence = (await runner.continue_late()).result
     assert (silence.reply, silence.own_turns) == (QUIET_REPLY.encode(), 2)
+
+
+async def test_a_failed_request_gets_no_second_notice_for_a_turn_that_did_nothing(runner):
+    """Claude starts such a turn if a command has ended while its model was unavailable."""
+    await runner.start(command=CLAUDE, late_output=True)
+    states = [sdk_message(subtype="session_state_changed", state=s) for s in ("idle", "running")]
+    runner.table.handle(Go((await runner.prepare("\n".join([*states, "error 529"]))).turn, 1))
+    assert (await runner.wait_for(Finished | Late)).result.outcome == "agent_error"
+    runner.table.handle(Go((await runner.prepare("next")).turn, 1))
+    assert (await runner.wait_for(Finished | Late)).result.outcome == "completed"

@@ -152,3 +152,11 @@ async def test_a_continuation_does_not_run_after_a_terminal_or_when_it_is_late(r
     await runner.start(auto_continue=True)
     forks.mark_lent(Channel(runner.channels, "00ff"))
     assert "opened in a terminal" in await send(60_000)
+
+
+async def test_an_automatic_retry_brings_the_notes_that_its_short_notice_left_out(runner):
+    chat = Chat("room", start_by_ms=wall_ms() + 60_000).encode().encode()
+    await runner.start(auto_continue=True)
+    assert (await runner.run("!mode plan\nerror 529 overloaded")).safe_stop_ms
+    assert "now **plan**" in await runner.say("go on", chat=chat)
+    assert await runner.say("again", chat=chat) == "again"
