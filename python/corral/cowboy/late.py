@@ -1,15 +1,20 @@
-"""Late output: a message from the agent that replies to no inbox entry. No I/O.
+"""Late output: a message from the agent that replies to no inbox entry.
 
 It is stored as a turn of stream epoch 0, which no inbox has. Such a turn starts in `replying` and
 needs no acknowledgement, so it reaches the outbox once, as a reply does.
 """
 
 from collections import deque
+from pathlib import Path
 from typing import Final, NamedTuple
+
+from corral.core.ids import hex_id
 
 EPOCH: Final = 0
 SLOT: Final = "late"  # of its outbox entry
 POST_SOCKET_VARIABLE: Final = "CORRAL_POST_SOCKET"
+POST_PROOF_VARIABLE: Final = "CORRAL_POST_PROOF"  # Codex would hide a name with KEY or TOKEN
+POST_KEY_FILE: Final = "post.key"  # in the agent's runtime folder; with it, a post needs proof
 WINDOW_S: Final = 3600.0
 
 
@@ -29,6 +34,19 @@ def is_turn_id(text: str) -> bool:
     """Whether a turn id is that of late output."""
     parts = text.split(".")  # agent, source, stream epoch and entry
     return len(parts) > 2 and parts[2] == str(EPOCH)
+
+
+def read_post_key(path: Path) -> str:
+    """Return nothing if posts need no proof. Raises `OSError`."""
+    try:
+        return path.read_text(encoding="ascii")
+    except FileNotFoundError:
+        return ""
+
+
+def sign_session(key: str, session: str) -> str:
+    """Return the proof with which a process can post to this conversation."""
+    return hex_id("cowboy/post-proof/1", session, key)
 
 
 class RateLimit:

@@ -234,6 +234,7 @@ def channel(client: str, context_id: str) -> str:
 
 def scope_chat(client: str, chat: Chat) -> Chat:
     """Derive the place that cowboy sees. Clients that name the same place get different ones."""
+    chat = replace(chat, client=client if chat.room or chat.webhook else "")
     if not chat.place:
         return chat
     return replace(chat, place=hex_id("corral.gateway.place/1", client, chat.place))

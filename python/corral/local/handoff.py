@@ -131,7 +131,9 @@ def _is_inside_terminal() -> bool:
     return any(os.environ.get(vendor.session_variable) for vendor in VENDORS)
 
 
-def choose_person(agent: str, named: str | None, bridge: BridgeSettings | None) -> tuple[str, bool]:
+def choose_person(
+    agent: str, named: str | None, bridge: BridgeSettings | None, *, has_homes: bool = False
+) -> tuple[str, bool]:
     """Return whose chat gets the offer, and whether only they may use the agent. If not, ask."""
     allow_lists = []
     known: set[str] = set()
@@ -154,7 +156,8 @@ def choose_person(agent: str, named: str | None, bridge: BridgeSettings | None) 
     if is_sole_user:
         person = named or people[0]
     else:
-        print(SHARED_HOME.format(agent=agent), file=sys.stderr)
+        if not has_homes:
+            print(SHARED_HOME.format(agent=agent), file=sys.stderr)
         if people == [USER] and not terminal.has_terminal():
             named = named or USER  # the owner's account on the deployment's own homeserver
         question = "Whose chat (a number, or a Matrix id)?"
@@ -182,7 +185,8 @@ def offer_session(argv: Sequence[str]) -> int:
     bridge = load(BridgeSettings) if "BRIDGE_CONFIG" in os.environ else None
     if bridge and agent not in bridge.agents:
         bridge = None
-    person, is_sole_user = choose_person(agent, given.to, bridge)
+    has_homes = bool(entry.runner.ask("describe").get("has_homes"))
+    person, is_sole_user = choose_person(agent, given.to, bridge, has_homes=has_homes)
     stored = entry.runner.ask(
         "offer",
         person=person,

@@ -23,8 +23,8 @@ _HOST: Final = r"(?:[^@/]+@)?(?:(\w[\w.-]*)|\[([\da-fA-F:]+)\])"
 _URL: Final = re.compile(rf"(?:git\+)?ssh://{_HOST}(?::(\d+))?(?:/.*)?", re.ASCII)
 # As in git@host:path. The empty group stands for the port, which this form lacks.
 _SHORT_URL: Final = re.compile(rf"{_HOST}():(?!//|:).*", re.ASCII)
-_ADDRESS_KEYS: Final = ("hostname", "port", "user", "hostkeyalias")
-_GIT_KEYS: Final = ("user.name", "user.email", "push.", "url.")
+ADDRESS_KEYS: Final = ("hostname", "port", "user", "hostkeyalias")
+GIT_KEYS: Final = ("user.name", "user.email", "push.", "url.")
 _START: Final = f"""set -e; umask 077; cd; mkdir -p .ssh/hosts
 key={SSH_KEY}
 [ -e $key ] || [ -L $key ] || ssh-keygen -q -t ed25519 -N '' -C "$1" -f $key </dev/null
@@ -96,7 +96,7 @@ def _copy_git_settings(repository: str, variables: Mapping[str, str]) -> Iterato
     ]
     commands: dict[str, list[str]] = {}
     for key, value, _ in git_settings.select_copied(settings):
-        if key.startswith(_GIT_KEYS):
+        if key.startswith(GIT_KEYS):
             command = shlex.join(["git", "config", "--global", "--add", key, value])
             commands.setdefault(key, []).append(command)
     for key, additions in commands.items():
@@ -114,7 +114,7 @@ def _copy_server(server: Server, variables: Mapping[str, str]) -> Iterator[str]:
         return
     if options.keys() & {"proxyjump", "proxycommand"}:
         _warn(f"your proxy for {server.host} is not copied; set it in the private .ssh/config")
-    address = [f'  {key} "{options[key]}"' for key in _ADDRESS_KEYS if key in options]
+    address = [f'  {key} "{options[key]}"' for key in ADDRESS_KEYS if key in options]
     yield f"{_format_output(f'Host {server.host}', *address)} >.ssh/hosts/{server.host}"
     port = server.port or options["port"]
     plain = options["hostname"]

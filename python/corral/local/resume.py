@@ -46,7 +46,8 @@ def list_conversations(agents: list[Runner]) -> list[Conversation]:
     for runner, response in responses.items():
         vendor = find_vendor(response["vendor"])
         for chat in response["chats"]:
-            files = vendor.list_session_files(Path(response["root"]), chat["session_id"])
+            root = Path(chat.get("root", response["root"]))
+            files = vendor.list_session_files(root, chat["session_id"])
             who = f"{chat['owner']} in a group" if chat["group"] else chat["owner"]
             place = f"{who}  {chat['where']}".strip()
             lock = Path(response["locks"], chat["key"])

@@ -16,7 +16,7 @@ from corral.core.http import proxies
 from corral.cowboy import strictjson
 from corral.cowboy.runner.network.plan import LOGIN_SUFFIX, REFUSALS_SUFFIX, Egress
 from corral.cowboy.runner.network.refusals import take_refusals
-from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.cowboy.runner.sandbox.confinement import COMMON_FOLDER, Grant, Sandbox, SandboxPlan
 from corral.cowboy.runner.supervision.processes import die_with_parent
 from corral.cowboy.vendors.registry import VENDORS
 from corral.local import hints, push_access
@@ -24,6 +24,7 @@ from corral.local.config import sandboxes
 from corral.local.host_offers import offer_hosts
 from corral.local.lookup import find_deployment
 from corral.local.servers.redis import write_private
+from corral.local.stack.location import PEOPLE_SUFFIX
 from corral.local.stack.own_agent import INHERITED
 
 INTERRUPTED: Final = 130
@@ -57,7 +58,9 @@ def build_login_command(plan: SandboxPlan) -> list[str]:
     return [plan.program, *arguments]
 
 
-def execute_inside(plan: SandboxPlan, command: Sequence[str], *, logs_in: bool = False) -> NoReturn:
+def execute_inside(
+    plan: SandboxPlan, command: Sequence[str], *, logs_in: bool = False, shares_key: bool = False
+) -> NoReturn:
     """Run a command with the agent's view. It works in the current shared project, if any."""
     sandbox = Sandbox(plan)
     enclosing = [
@@ -71,6 +74,7 @@ def execute_inside(plan: SandboxPlan, command: Sequence[str], *, logs_in: bool =
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}
     variables |= sandbox.default_variables | sandbox.variables | LOGIN_VARIABLES
+    common = plan.home.with_suffix(PEOPLE_SUFFIX) / COMMON_FOLDER
     if network := plan.network:
         log = network.records.with_suffix(f"{REFUSALS_SUFFIX}-{os.getpid()}")
         egress = Egress(refused=log, uses_keys=False, logs_in=logs_in)
@@ -79,8 +83,15 @@ def execute_inside(plan: SandboxPlan, command: Sequence[str], *, logs_in: bool =
             write_private(network.records.with_suffix(LOGIN_SUFFIX), "")
         with contextlib.suppress(KeyboardInterrupt):
             offer_hosts(plan, network, take_refusals(log))
-        sys.exit(status)
-    os.execve(prefix[0], [*prefix, *command], variables)
+    elif common.exists():
+        status = _run_command([*prefix, *command], variables)
+    else:
+        os.execve(prefix[0], [*prefix, *command], variables)
+    if shares_key and status == 0 and common.exists():
+        from corral.local.shared_identity import copy_identity
+
+        copy_identity(plan, plan.home, common)
+    sys.exit(status)
 
 
 def _run_command(command: Sequence[str], variables: Mapping[str, str]) -> int:
@@ -118,7 +129,8 @@ def main(argv: Sequence[str]) -> int:
     try:
         plan = read_plan(find_deployment(given.dir), given.agent)
         if given.ssh_key is not None:
-            execute_inside(plan, push_access.build_key_command(plan, given.ssh_key))
+            command = push_access.build_key_command(plan, given.ssh_key)
+            execute_inside(plan, command, shares_key=True)
         execute_inside(plan, given.command or build_login_command(plan), logs_in=given.login)
     except (CorralError, OSError) as error:
         print(f"sandbox: {str(error).removeprefix('sandbox: ')}", file=sys.stderr)

@@ -303,8 +303,11 @@ def check_sharing(agent: str, *allow_lists: Sequence[str]) -> Iterator[Finding]:
     # An empty list, or one with a wildcard, may admit any number of people.
     exact = [set(users) for users in allow_lists if users and "*" not in "".join(users)]
     if not exact or len(set.intersection(*exact)) > 1:
-        text = "several people may use it, and each can have it read the others' conversations"
-        hint = "unless they trust each other, run an agent per person, and set its allowed_senders"
+        text = (
+            "several people may use it, and each can have it read the others' conversations, "
+            "and influence their work and approvals"
+        )
+        hint = "unless they trust each other, use `corral up --isolate`, or an agent per person"
         yield warning(f"agent {agent}", "agent_shared", text, hint)
 
 

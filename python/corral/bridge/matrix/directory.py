@@ -5,7 +5,7 @@ so ordinary messages cause no request.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,6 +17,7 @@ from corral.bridge.matrix.room_names import RoomNames
 from corral.bridge.matrix.room_state import find_content
 from corral.bridge.matrix.time_zones import TimeZones
 from corral.bridge.ports import AuthFailed, Forbidden, Problem, Unreachable
+from corral.core.wire.chats import PEOPLE_MAX
 
 if TYPE_CHECKING:  # mautrix is slow to import
     from corral.bridge.matrix.client import MatrixRooms
@@ -43,6 +44,9 @@ class Room:
     known: bool = True
     speakers: set[str] = field(default_factory=set, compare=False)  # ghosts known to have a voice
     portal: Portal = Portal()  # noqa: RUF009  frozen
+    # All but the ghosts who were ever there or invited, until they exceed PEOPLE_MAX. It includes
+    # service members, because a room can call anybody that. It is empty if they are unknown.
+    people: set[str] = field(default_factory=set, compare=False)
 
     @property
     def bridged(self) -> bool:
@@ -95,6 +99,8 @@ class RoomDirectory:
             return
         person = kind == "m.room.member" and as_id(event.get("state_key")) not in self._ghosts
         if person and room:
+            if room.people:
+                self._add_people(room, [event])
             # A `join` may only change a name, so it is not counted: this stays a lower bound.
             if as_dict(event, "content").get("membership") != "join":
                 room.members_min -= 1
@@ -167,20 +173,28 @@ class RoomDirectory:
         room.encrypted = "algorithm" in encryption
         room.successor = as_id(tombstone.get("replacement_room"))
 
+        members: list[dict[str, Any]] | Problem = []
+        if complete:
+            members = [event for event in events if event.get("type") == "m.room.member"]
+            self._add_people(room, members)
         services = room.portal.service_members - self._ghosts.keys()
         room.members_min = len(joined - services)
         if room.members_min == DIRECT_MEMBERS and len(room.ghosts) == 1:
-            members: list[dict[str, Any]] | Problem
-            if complete:
-                members = [event for event in events if event.get("type") == "m.room.member"]
-            else:
+            if not complete:
                 members = await self._client.member_events(ghost, room_id)
             if not isinstance(members, list):
                 return members
+            self._add_people(room, members)
             room.direct_since_ms = _alone_since_ms(
                 [event for event in members if as_id(event.get("state_key")) not in services]
             )
         return room
+
+    def _add_people(self, room: Room, members: Iterable[Mapping[str, Any]]) -> None:
+        for event in members:
+            user = str(event.get("state_key"))
+            if user not in self._ghosts and len(room.people) <= PEOPLE_MAX:
+                room.people.add(user)
 
 
 def _alone_since_ms(members: list[dict[str, Any]]) -> int | None:

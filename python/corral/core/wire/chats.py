@@ -4,13 +4,17 @@ It travels as an A2A message's metadata under `a2a.CHAT_URI`, and as the inbox f
 """
 
 import json
+import re
 from dataclasses import asdict, dataclass
 from typing import Final
 
+from corral.core.ids import hex_id
 from corral.core.wire.status_facts import RESET_MAX_MS, read_number
 
 PLACE_MAX_CHARS: Final = 256
 CONVERSATIONS_MAX: Final = 64
+PEOPLE_MAX: Final = 8
+_DIGEST_CHARS: Final = 24
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +37,10 @@ class Chat:
     start_by_ms: int = 0  # set for an automatic continuation: the Unix time at which it expires
     conversations: tuple[str, ...] = ()  # those that a query is about, named as `lineage` is
     mode_changed: bool = False  # somebody has chosen a mode since the request that this retries
+    room: str = ""  # the same for all its threads; empty if its members are unknown
+    people: tuple[str, ...] = ()  # `digest_user` of all who were ever there, if they are few
+    webhook: str = ""  # its name, if the conversation is its own
+    client: str = ""  # whose `room` or `webhook` that is; the gateway sets it
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -41,6 +49,10 @@ class Chat:
         """Return the inbox field, which is empty if nothing is known."""
         known = self.to_json()
         return json.dumps(known, separators=(",", ":")) if known else ""
+
+
+def digest_user(user_id: str) -> str:
+    return hex_id("corral.chat.user/1", user_id.encode(errors="replace"), length=_DIGEST_CHARS)
 
 
 def from_json(value: object) -> Chat:
@@ -55,8 +67,18 @@ def from_json(value: object) -> Chat:
         time_zone=_read_id(value.get("time_zone")),
         start_by_ms=read_number(value.get("start_by_ms"), RESET_MAX_MS),
         conversations=_read_ids(value.get("conversations")),
+        room=_read_id(value.get("room")),
+        people=_read_people(value.get("people")),
+        webhook=_read_id(value.get("webhook")),
+        client=_read_id(value.get("client")),
         **flags,
     )
+
+
+def _read_people(value: object) -> tuple[str, ...]:
+    people = _read_ids(value)
+    is_valid = all(re.fullmatch(f"[0-9a-f]{{{_DIGEST_CHARS}}}", person) for person in people)
+    return people if is_valid and len(people) <= PEOPLE_MAX else ()
 
 
 def _read_ids(value: object) -> tuple[str, ...]:

@@ -1,5 +1,6 @@
 """`cowboy post`: send a message to an agent's conversation, outside any reply."""
 
+import contextlib
 import os
 import time
 from pathlib import Path
@@ -106,7 +107,7 @@ def _find_conversation(turn: str | None) -> tuple[Path, dict[str, str]]:
     """Return the daemon's socket and the request's fields that name the conversation."""
     from corral.cowboy.doctor.collect_host import unit_settings
     from corral.cowboy.domain import classify_id
-    from corral.cowboy.late import POST_SOCKET_VARIABLE
+    from corral.cowboy.late import POST_KEY_FILE, POST_PROOF_VARIABLE, POST_SOCKET_VARIABLE
 
     environ = os.environ
     turn = turn or environ.get("CORRAL_TURN_ID")
@@ -121,7 +122,12 @@ def _find_conversation(turn: str | None) -> tuple[Path, dict[str, str]]:
     else:
         raise UsageError("no agent started this program", hint="name a conversation with --turn")
     if agent != environ.get("CORRAL_AGENT"):
-        return unit_settings(settings_of_host(), agent).reply_socket(agent), target
+        settings = unit_settings(settings_of_host(), agent)
+        with contextlib.suppress(OSError):  # most agents have none
+            target["proof"] = (settings.runtime_path(agent) / POST_KEY_FILE).read_text("ascii")
+        return settings.reply_socket(agent), target
+    if proof := environ.get(POST_PROOF_VARIABLE):
+        target["proof"] = proof
     if POST_SOCKET_VARIABLE not in environ:
         raise UsageError("this source does not accept posts", hint='it needs "late_output": true')
     return Path(environ[POST_SOCKET_VARIABLE]), target

@@ -5,6 +5,7 @@ safe.
 """
 
 import asyncio
+import hmac
 import importlib
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, ClassVar
@@ -19,6 +20,7 @@ from corral.cowboy.daemon.control_handlers import ControlHandlers
 from corral.cowboy.daemon.lookup_handlers import SQL
 from corral.cowboy.daemon.reply_handlers import parse_reply
 from corral.cowboy.daemon.state import LedgerState
+from corral.cowboy.domain import session_id
 from corral.cowboy.engine import late_turns
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.runner.protocol import RunOutcome, RunResult
@@ -48,6 +50,7 @@ class PostHandlers:
     async def post(self, request: Request) -> dict[str, object]:
         """Post to the channel of `turn_id`, or to `channel` of `source`, once for each `key`."""
         engine, route = await self._find_route(request)
+        await self._check_proof(engine, route, str(request.get("proof")))
         result = _parse_post(engine, request)
         key = request.get("key")
         if not isinstance(key, str) or not key or not key.isprintable():
@@ -76,6 +79,19 @@ class PostHandlers:
         await engine.run_command(record)
         _log.info("posted", reply_bytes=len(result.reply), **response)
         return response
+
+    async def _check_proof(self, engine: Engine, route: late.Route, proof: str) -> None:
+        """The key itself is the operator's proof, because no sandbox can read it."""
+        agent = self._daemon.agent
+        path = self._daemon.settings.runtime_path(agent) / late.POST_KEY_FILE
+        key = await asyncio.to_thread(late.read_post_key, path)
+        own = late.sign_session(key, session_id(agent, engine.name, route.channel or b""))
+        given = proof.encode(errors="replace")
+        if key and not any(hmac.compare_digest(given, valid.encode()) for valid in (own, key)):
+            raise UsageError(
+                "this agent can post only to its own conversation",
+                hint=f"keep the variable {late.POST_PROOF_VARIABLE}, and leave out --turn",
+            )
 
     async def _find_route(self, request: Request) -> tuple[Engine, late.Route]:
         """Only a conversation that the ledger knows can be posted to."""

@@ -20,6 +20,9 @@ RETENTION_S = 7 * 86_400  # of uploads, lists of tool calls, and a one-off conve
 DRAFT = "new"  # the suffix of a file that is being written
 HOSTS_RECORD = "hosts"  # that a person has granted
 REFUSED_RECORD = "refused-hosts"
+HOME_RECORD = "home"
+GROUP_HOME_RECORD = "group-home"  # of a lineage's first conversation
+MOVED_RECORD = "moved"  # to another home, until the chat has been told
 _SESSION_RECORDS = (
     "session",
     "choices",
@@ -33,6 +36,7 @@ _SESSION_RECORDS = (
     "refusal",
     HOSTS_RECORD,
     REFUSED_RECORD,
+    MOVED_RECORD,
 )
 _OTHER_RECORDS = (
     "project",
@@ -45,6 +49,7 @@ _OTHER_RECORDS = (
     "chat",
     "handoff",
     "lent",
+    HOME_RECORD,
 )
 _SUFFIXES = {"data": ".json", "url": ".url"}
 
@@ -58,6 +63,7 @@ class Channel:
 
     def __init__(self, root: Path, session: str, scope: str = "") -> None:
         self._scope = scope  # keeps the places of different agents and sources apart
+        self.session = session
         self.directory = root / session_uuid(session)
         self._session_file = self.directory.with_suffix(".session")
 

@@ -5,7 +5,7 @@ import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from corral.core.ids import digest
 from corral.cowboy.attachments import FIELD_MAX_BYTES
@@ -112,6 +112,7 @@ class AcpPlan:
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan
+ProgramPlan = TypeVar("ProgramPlan", bound=ExecPlan | AcpPlan)
 
 
 def build_search_path(plan: ExecPlan | AcpPlan, directory: str | Path | None) -> str:

@@ -32,7 +32,13 @@ from corral.cowboy.runner.plan import (
     agent_environment,
     run_environment,
 )
-from corral.cowboy.runner.protocol import Clones, PrepareRequest, Progress, RunnerEvent
+from corral.cowboy.runner.protocol import (
+    CHANNEL_BUSY,
+    Clones,
+    PrepareRequest,
+    Progress,
+    RunnerEvent,
+)
 from corral.cowboy.runner.run import EchoRun, ExecRun
 from corral.cowboy.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot
@@ -47,6 +53,7 @@ from corral.cowboy.runner.wake import TamqRun
 if TYPE_CHECKING:
     from corral.cowboy.control_socket import Handler
     from corral.cowboy.runner.acp.pool import Pool
+    from corral.cowboy.runner.acp.retention import Retention
     from corral.cowboy.runner.acp.run import AcpRun
     from corral.cowboy.runner.handoff.desk import Desk
     from corral.cowboy.runner.run_kinds import Run
@@ -110,6 +117,9 @@ class Starter:
         )
         spare_fds = self._launcher.nofile_hard - FDS_RESERVED
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
+        self._retentions: dict[str, Retention] = {}  # of exec sources that have homes
+        self._sweepers: list[asyncio.Task[None]] = []
+        self._open_homes()
         self._pools = self._create_pools()
         self._desks: dict[str, Desk] = {}  # by source
         self._listing: asyncio.Task[None] | None = None
@@ -124,6 +134,21 @@ class Starter:
         }
         if channels is not None:
             remove_tree(self._scratch(channels))  # left by a killed runner
+
+    def _open_homes(self) -> None:
+        sandbox = self._launcher.sandbox
+        if not (sandbox and sandbox.plan.homes and self._channels):
+            return
+        from corral.cowboy.runner.acp.retention import Retention
+        from corral.cowboy.runner.homes.registry import Homes
+
+        homes = Homes(self._agent, sandbox.plan.homes, self._launcher, sandbox)
+        self._launcher.homes = homes
+        for source, plan in self._plans.items():
+            if isinstance(plan, ExecPlan):  # its runs end long before anything expires
+                self._retentions[source] = Retention(
+                    self._agent, source, self._channels, lambda _: False, lambda _: False, homes
+                )
 
     def _create_pools(self) -> "dict[str, Pool]":
         plans = {source: plan for source, plan in self._plans.items() if isinstance(plan, AcpPlan)}
@@ -171,6 +196,8 @@ class Starter:
             pool.spool.start(send)
             pool.unanswered.recover()
             pool.start_sweeping()
+        for retention in self._retentions.values():
+            self._sweepers.append(report_errors(asyncio.create_task(retention.keep_sweeping())))
 
     def forget_late_output(self, turn: str) -> None:
         if pool := self._pools.get(source_of(turn)):
@@ -206,6 +233,8 @@ class Starter:
 
     async def close(self) -> None:
         """Stop the warm ACP agents, and any inspection of their clones."""
+        for sweeper in self._sweepers:
+            sweeper.cancel()
         if self._listing is not None:
             self._listing.cancel()
             await asyncio.wait([self._listing])
@@ -233,6 +262,7 @@ class Starter:
         if desk and (reason := desk.admit(request)):
             raise RefusedError(reason)
         try:
+            self._assign_home(plan, request)
             match plan:
                 case None:
                     raise RefusedError("source_unknown")
@@ -253,7 +283,7 @@ class Starter:
                     self._store.save(record)
                     return Started(SteeringRun(pool, request, on_over), record)
                 case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
-                    transcriber = self._transcribers.get(request.source)
+                    transcriber = self._find_transcriber(plan, request)
                     voice = VoiceRun(transcriber, request, on_over, on_progress)
                     run, record = self._start_agent(
                         plan, request, record, voice.on_agent_over, voice.on_agent_progress
@@ -290,6 +320,41 @@ class Starter:
         record = self._launcher.record(turn, attempt, secrets.token_hex(16))
         self._store.save(record)
         return Started(TamqRun(plan, request, on_over), record)
+
+    def _assign_home(self, plan: Plan | None, request: PrepareRequest) -> None:
+        homes = self._launcher.homes
+        if not (homes and self._channels and isinstance(plan, ExecPlan | AcpPlan)):
+            return
+        pool = self._pools.get(request.source)
+        if pool and request.approval is not None and not _has_own_run(request):
+            return  # it goes to a turn that has its home
+        self._reload_variables()
+        channel = Channel(self._channels, request.session)
+        name = homes.choose(channel, request)
+        if pool and name != homes.read_name(channel) and pool.has_process(channel):
+            pool.leave_home(channel)
+            raise RefusedError(CHANNEL_BUSY)
+        if reason := homes.check_login(name, plan):
+            raise RefusedError(reason)
+        if retention := self._retentions.get(request.source):
+            retention.register(channel, request)
+        homes.assign(name, channel, request, plan)
+
+    def _find_resident(self, request: PrepareRequest) -> Channel | None:
+        """Return the request's channel if it has been given a home."""
+        if not (self._launcher.homes and self._channels):
+            return None
+        channel = Channel(self._channels, request.session)
+        return channel if self._launcher.homes.read_name(channel) else None
+
+    def _find_transcriber(
+        self, plan: ExecPlan | AcpPlan, request: PrepareRequest
+    ) -> Transcriber | None:
+        transcriber = self._transcribers.get(request.source)
+        if transcriber is None:
+            return None
+        plan, launcher = self._launcher.enter_home(plan, self._find_resident(request))
+        return transcriber.enter_home(plan.environment, launcher)
 
     def _start_command(
         self, request: PrepareRequest, record: RunRecord, on_over: Callable[[], None]
@@ -352,7 +417,6 @@ class Starter:
             self._launcher.sandbox.update_resolver()
         if isinstance(plan, ExecPlan):
             self._reload_variables()
-            self._check_sandbox()
             return self._start_exec(plan, request, record, on_over)
         from corral.cowboy.runner.acp.run import AcpRun
 
@@ -369,10 +433,10 @@ class Starter:
             reason = "a secret file or variable is missing or unusable; ask the operator"
             raise RefusedError(reason) from error
 
-    def _check_sandbox(self) -> None:
+    def _check_sandbox(self, launcher: Launcher) -> None:
         try:
-            if self._launcher.sandbox:
-                self._launcher.sandbox.check()
+            if launcher.sandbox:
+                launcher.sandbox.check()
         except CorralError as error:
             raise RefusedError(UNAVAILABLE) from error
 
@@ -398,7 +462,9 @@ class Starter:
         record: RunRecord,
         on_over: Callable[[], None],
     ) -> tuple[ExecRun, RunRecord]:
-        directory = self._inheritance.directory
+        plan, launcher = self._launcher.enter_home(plan, self._find_resident(request))
+        self._check_sandbox(launcher)
+        directory = launcher.directory
         if directory is not None and not is_usable_folder(directory):
             raise RefusedError(FOLDER_MISSING)
         environment = run_environment(plan, self._agent, request, record.token)
@@ -410,7 +476,7 @@ class Starter:
             egress = Egress(refused=files.refused)
         exceeded = self._launcher.limits.watch()
         try:
-            child, containment, record = self._launcher.launch(
+            child, containment, record = launcher.launch(
                 record, plan.command, environment | variables, grant=Grant(writable, egress=egress)
             )
         except OSError:
@@ -433,6 +499,8 @@ class Starter:
 
     def _collect_secrets(self, source: str, plan: ExecPlan) -> Secrets:
         """Return the source's secrets, cached until the inherited variables change."""
+        if self._launcher.homes:  # each has other login files
+            return Secrets(plan.environment)
         if self._variables != self._inheritance.variables:
             self._variables = dict(self._inheritance.variables)
             self._secrets.clear()

@@ -57,6 +57,11 @@ class Transcriber:
         self._launcher = launcher
         self._scratch = scratch.absolute()
 
+    def enter_home(self, environment: Mapping[str, str], launcher: Launcher) -> "Transcriber":
+        transcriber = Transcriber(self.plan, environment, launcher, self._scratch)
+        transcriber.leaders = self.leaders
+        return transcriber
+
     async def hear(
         self, file: Attachment, timeout_s: float, stop: asyncio.Event
     ) -> tuple[Hearing, bytes]:

@@ -6,6 +6,7 @@ source's, or the bridge's settings for the agent. A new field of those models ne
 
 import difflib
 import json
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -47,6 +48,7 @@ class LocalKeys(BaseModel):
     isolate: bool = False
     allowed_hosts: tuple[str, ...] = ()
     ask_for_hosts: bool = True
+    owner: str = ""
 
     @property
     def chat(self) -> Chat | None:
@@ -141,7 +143,9 @@ def _check_isolation(table: Mapping[str, Any], local: LocalKeys) -> None:
     if local.isolate and table.get("sandbox") is False:
         raise ConfigError("isolate: needs the sandbox; remove sandbox = false")
     if table.keys() & own_agent.ISOLATION_KEYS and "isolate" not in table:
-        raise ConfigError("isolate: must be true for allowed_hosts and ask_for_hosts")
+        raise ConfigError("isolate: must be true for allowed_hosts, ask_for_hosts and owner")
+    if local.owner and not re.fullmatch(r"@[^\s:*]+:[^\s*]+", local.owner):
+        raise ConfigError("owner: must be a Matrix id, such as @alice:example.org")
     for entry in local.allowed_hosts:
         if parse_entry(entry) is None:
             shown = entry.rpartition("@")[2][:80]  # a URL may have a password
@@ -261,6 +265,7 @@ def describe_agent(agent: OwnAgent) -> dict[str, Any]:
         "sandbox_variables": dict(agent.sandbox_variables),
         "isolate": agent.isolate,
         "allowed_hosts": list(agent.allowed_hosts),
+        "owner": agent.owner,
     }
     if not agent.ask_for_hosts:
         table["ask_for_hosts"] = False

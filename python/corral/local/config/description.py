@@ -100,6 +100,12 @@ class Description:
         """The agents' ordinary Matrix accounts. With them, no Synapse runs."""
         return accounts.list_accounts(self.bridge or {})
 
+    def list_allowed(self, agent: str) -> list[set[str]]:
+        """Return the allow lists that a user of the agent must pass."""
+        bridge = self.bridge or {}
+        tables = (bridge, bridge.get("agents", {}).get(agent, {}))
+        return [set(table["allowed_senders"]) for table in tables if table.get("allowed_senders")]
+
     @property
     def demo_agents(self) -> list[str]:
         if not self.demo:

@@ -192,6 +192,7 @@ class Configuration:
                 sandboxes.warn_of_hidden(name, agent)
                 isolation.announce_limits(name, agent, self.directory)
                 unattended.announce_freedom(name, agent, bridge)
+                sandboxes.announce_sharing(name, self.description, self.directory)
             except (CorralError, OSError) as error:
                 is_other_agent = names_agent and name != self.program_agent
                 if only_warn or (is_other_agent and _list_unset(agent)):

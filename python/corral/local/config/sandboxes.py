@@ -80,9 +80,37 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
     for name, agent in confined.items():
         if agent.isolate:
             confined[name] = isolation.add_network(name, agent, plans)
+        if agent.isolate or _locate_people(name, directory).exists():  # homes are never merged
+            from corral.local.config.homes import add_homes
+
+            confined[name] = add_homes(name, confined[name], described, directory)
     # The agent reaches loopback, and could otherwise register and write to the other agents.
     synapse = {"enable_registration": False, **described.synapse}
     return replace(described, agents={**described.agents, **confined}, synapse=synapse)
+
+
+def _locate_people(name: str, directory: Path) -> Path:
+    return (directory / HOMES_FOLDER / name).with_suffix(location.PEOPLE_SUFFIX)
+
+
+def announce_sharing(name: str, described: Description, directory: Path) -> None:
+    agent = described.agents[name]
+    if agent.homes:
+        from corral.local.config.homes import announce_homes
+
+        announce_homes(name, agent, agent.homes, described.bridge or {})
+    elif (folder := _locate_people(name, directory)).exists():
+        warning = f"{name} has no sandbox, so its users leave their homes and sessions in {folder}"
+        hint = "any of them can have it read those; --isolate keeps them apart"
+        print(f"up: warning: {warning}\n  {hint}", file=sys.stderr)
+    elif agent.runner["kind"] == "acp" and _admits_several(described.list_allowed(name)):
+        warning = f"{name}'s users can read and influence each other's work and approvals"
+        print(f"up: warning: {warning}\n  --isolate keeps them apart", file=sys.stderr)
+
+
+def _admits_several(lists: list[set[str]]) -> bool:
+    """Without any list, the homeserver is the local one, which starts with one account."""
+    return bool(lists) and all(len(users) > 1 or "*" in "".join(users) for users in lists)
 
 
 def list_writable(agents: Iterable[OwnAgent]) -> Iterator[Path]:
@@ -260,6 +288,7 @@ def _complete_plan(agent: OwnAgent) -> SandboxPlan:
     variables = {name: given[name] for name in names if name in given and given[name].isprintable()}
     return replace(
         plan,
+        homes=plan.homes if plan.network else None,  # release 0.7 reads the others
         variables={**plan.variables, **variables},
         helpers=(*plan.helpers, tuple(agent.runner["command"])),
         needed=tuple(visibility.list_named_paths(agent.runner, variables)),
@@ -279,6 +308,10 @@ def store_plans(agents: Mapping[str, OwnAgent], directory: Path) -> None:
             continue
         for folder in (plan.home.parent, plan.home):
             folder.mkdir(mode=0o700, exist_ok=True)
+        if plan.homes:
+            from corral.local.config.homes import store_homes
+
+            store_homes(name, plan, plan.homes)
         if stored.pop(name, None) is None:
             print(_explain_change(name, plan, directory), file=sys.stderr, flush=True)
         write_private(plan.home.with_suffix(".json"), _complete_plan(agent).format_json())
@@ -290,9 +323,10 @@ def store_plans(agents: Mapping[str, OwnAgent], directory: Path) -> None:
 def _explain_change(name: str, plan: SandboxPlan, directory: Path) -> str:
     command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
     network = "" if plan.network else "The network stays open. "
+    sessions = "" if plan.homes else "sessions, "
     return (
         f"up: {name} now runs in a sandbox, with the private home {plan.home}\n"
-        f"  Its earlier sessions, logins and settings stay behind in {plan.user_home}, "
+        f"  Its earlier {sessions}logins and settings stay behind in {plan.user_home}, "
         "as do your git settings and SSH keys.\n"
         "  Only Claude's deny and ask rules apply inside. "
         "--sandbox-instructions adds your instructions and skills.\n"

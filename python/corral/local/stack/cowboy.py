@@ -3,12 +3,13 @@
 import asyncio
 import json
 import os
+import secrets
 import shlex
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
@@ -17,7 +18,9 @@ import redis
 import redis.asyncio
 
 from corral.core.errors import UnavailableError
+from corral.core.files import describe_loss
 from corral.core.redis.append_only import check_files, strip_trailing_zeros
+from corral.cowboy.late import POST_KEY_FILE
 from corral.cowboy.settings import REPLY_FOLDER
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
@@ -181,10 +184,17 @@ class AgentStack:
         }
         options = [*own.list_runner_options(), f"--append-path={program.parent.absolute()}"]
         options.append(f"--handoff={CHAT_SOURCE}")
+        post_key = self.topology.runtime_dir.absolute() / agent / POST_KEY_FILE
+        if not own.homes:
+            post_key.unlink(missing_ok=True)
+        elif describe_loss(post_key):
+            write_private(post_key, secrets.token_hex(32))
         if own.sandbox:
             replies = self.topology.runtime_dir.absolute() / agent / REPLY_FOLDER
             replies.mkdir(mode=0o700, exist_ok=True)
             plan = own.plan_sandbox(program.parent.absolute(), replies)
+            if plan.homes:
+                plan = replace(plan, homes=replace(plan.homes, post_key=post_key))
             options.append(f"--sandbox={plan.format_json()}")
         runner.command = lambda _: [*cowboy, "runner", agent, *options]
         runner.environment = own.select_variables() | ours | {"COWBOY_RUNS_INHERIT": "true"}

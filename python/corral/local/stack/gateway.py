@@ -80,7 +80,8 @@ class Front:
             if source.runner.kind == "acp":
                 if source.schedule_tool:
                     entry["schedule_tool"] = True
-                entry["shared_files"] = True
+                own = deployment.own_agents.get(agent)
+                entry["shared_files"] = not (own and own.homes)
             agents[agent] = entry | _describe_commands(source.runner)
         return {
             "socket": str(self.socket),

@@ -20,7 +20,7 @@ from corral.cowboy.doctor.commands import check_command, interpreter_problem
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.adapter_versions import check_adapter, check_retries
 from corral.cowboy.runner.environment import for_runs, read_variables
-from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.cowboy.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_path, projects
 
@@ -32,7 +32,7 @@ INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL"
 SANDBOX_LISTS: Final = ("sandbox_readable", "sandbox_writable")
 TOOL_KEYS: Final = ("sandbox_tools", "sandbox_variables")
 _OPTIONAL_KEYS: Final = (*TOOL_KEYS, "sandbox_instructions")
-ISOLATION_KEYS: Final = ("isolate", "allowed_hosts", "ask_for_hosts")
+ISOLATION_KEYS: Final = ("isolate", "allowed_hosts", "ask_for_hosts", "owner")
 SANDBOX_KEYS: Final = ("sandbox", *SANDBOX_LISTS, *_OPTIONAL_KEYS, *ISOLATION_KEYS)
 
 
@@ -71,6 +71,11 @@ class OwnAgent:
     isolate: bool = False
     allowed_hosts: Sequence[str] = ()
     ask_for_hosts: bool = True
+    owner: str = ""
+
+    @property
+    def homes(self) -> HomesPlan | None:
+        return self.sandbox_plan.homes if self.sandbox_plan else None
 
     def with_chat(self, chat: Chat) -> Self:
         return replace(self, chat=chat, runner=self.runner | {"command": chat.build_command()})

@@ -75,6 +75,7 @@ class Conversation:
         workplace: Workplace | None = None,
         starts: StartQueue | None = None,
     ) -> None:
+        plan, launcher = launcher.enter_home(plan, channel)
         self._plan = plan
         self._starts = starts or StartQueue()
         self._on_exit = on_exit

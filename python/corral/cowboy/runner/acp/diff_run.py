@@ -56,11 +56,14 @@ class DiffRun(TaskRun):
         self._pool = pool
         self._request = request
         self._patches = 0
+        self._git = pool.git.enter_home(pool.find_channel(request.session))
         plan = pool.plan
         if warm := pool.find_conversation(request.session):
             self._secrets = warm.secrets
         else:
-            self._secrets = Secrets(plan.environment, mcp.list_secret_files(plan), plan.mcp_servers)
+            self._secrets = Secrets(
+                self._git.agent_environment, mcp.list_secret_files(plan), plan.mcp_servers
+            )
         self._reply = Transcript(plan.output, self._secrets)
 
     def _conclude(self) -> None:
@@ -94,7 +97,7 @@ class DiffRun(TaskRun):
     async def _describe_work(self) -> None:
         workplace = self._open_workplace()
         trees = find_trees(
-            self._pool.git, workplace.channel, workplace.root, is_private=workplace.is_private
+            self._git, workplace.channel, workplace.root, is_private=workplace.is_private
         )
         if not trees:
             raise NoRepositoryError

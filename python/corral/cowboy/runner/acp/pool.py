@@ -20,7 +20,7 @@ from corral.cowboy.runner.acp.questions.unanswered import (
     Record,
     Unanswered,
 )
-from corral.cowboy.runner.acp.retention import Retention
+from corral.cowboy.runner.acp.retention import SWEEP_INTERVAL_S, Retention
 from corral.cowboy.runner.acp.session import forks
 from corral.cowboy.runner.acp.start_queue import StartQueue
 from corral.cowboy.runner.acp.stopper import Method
@@ -45,9 +45,9 @@ from corral.cowboy.runner.tasks import report_errors
 
 BACKGROUND_SCAN_S = 2.0
 FIRST_SCAN_S = 0.05
-SWEEP_INTERVAL_S = 3600.0
 QUESTION_SAFE_S = 600.0  # until then, no other conversation takes its process
 REPLACED = "a new conversation has taken over its clone"
+JOINED = "another person has come into this chat"
 WORK_STOPPED = "its background work was stopped"
 
 _log = logs.get("cowboy.runner")
@@ -86,7 +86,9 @@ class Pool:
         self._checkouts = Checkouts(plan, directory, launcher, self._is_busy, self._vacate)
         self.git = self._checkouts.git
         self.projects = Projects(plan, self._checkouts, agent)
-        self._retention = Retention(agent, source, channels, self.has_process, self._has_work)
+        self._retention = Retention(
+            agent, source, channels, self.has_process, self._has_work, launcher.homes
+        )
         self._sweeper: asyncio.Task[None] | None = None
 
     def start_sweeping(self) -> None:
@@ -406,6 +408,12 @@ class Pool:
             for conversation in self._list_live()
             if conversation.workplace.channel.directory == channel.directory
         ]
+
+    def leave_home(self, channel: Channel) -> None:
+        """Stop a channel's processes, but let a turn finish."""
+        for conversation in self._list_conversations(channel):
+            if not self.has_turn(conversation):
+                self.retire(conversation, JOINED if conversation.has_background_work else "")
 
     def has_process(self, channel: Channel) -> bool:
         return bool(self._list_conversations(channel))

@@ -10,6 +10,7 @@ import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from corral.core import logs
 from corral.core.clock import wall_ms
@@ -21,6 +22,10 @@ from corral.cowboy.runner.directories import DRAFT, RETENTION_S, Channel, write_
 from corral.cowboy.runner.plan import session_uuid
 from corral.cowboy.runner.protocol import PrepareRequest
 
+if TYPE_CHECKING:
+    from corral.cowboy.runner.homes.registry import Homes
+
+SWEEP_INTERVAL_S = 3600.0
 SOURCE_MAX_BYTES = 1024 * 1024 * 1024  # of uploads
 
 _log = logs.get("cowboy.runner")
@@ -45,7 +50,9 @@ class Retention:
         channels: Path,
         is_open: Callable[[Channel], bool],
         is_busy: Callable[[Channel], bool],
+        homes: "Homes | None" = None,
     ) -> None:
+        self._homes = homes
         self._agent = agent
         self._channels = channels
         self._directory = channels / f"retention-{agent}" / source
@@ -77,6 +84,11 @@ class Retention:
                     self.expire(other.session)
         one_off = is_new and chat.one_off
         self._store(_Entry(request.session, lineage, started_ms=wall_ms(), one_off=one_off))
+
+    async def keep_sweeping(self) -> None:
+        while True:
+            await self.sweep()
+            await asyncio.sleep(SWEEP_INTERVAL_S)
 
     async def sweep(self) -> None:
         """Expire every conversation's files. Those that started last get the space."""
@@ -112,6 +124,8 @@ class Retention:
         if entry.one_off:
             if wall_ms() < entry.started_ms + RETENTION_S * 1000:  # a held turn may be resumed
                 return
+            if self._homes:
+                self._homes.remove_own(channel)
             channel.remove_all_records()
             if not channel.directory.is_symlink():
                 spool = ScheduleTool(channel, is_sandboxed=True)

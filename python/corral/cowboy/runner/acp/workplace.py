@@ -23,7 +23,7 @@ from corral.cowboy.runner.acp.workspaces.provenance import Activity, Provenance
 from corral.cowboy.runner.acp.workspaces.tracked_files import TrackedFiles
 from corral.cowboy.runner.acp.workspaces.tree_search import list_start_files, record_start
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
-from corral.cowboy.runner.directories import HOSTS_RECORD, REFUSED_RECORD, Channel
+from corral.cowboy.runner.directories import HOSTS_RECORD, MOVED_RECORD, REFUSED_RECORD, Channel
 from corral.cowboy.runner.network.plan import Egress
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import PrepareRequest
@@ -50,6 +50,10 @@ _SANDBOX_FOR_AGENT = (
     "and SSH keys, is hidden, except for paths that the operator has added. If something that you "
     "need is missing or read-only, name it: the operator can add it to sandbox_readable or "
     "sandbox_writable. Do not skip hooks or checks to get around it."
+)
+_MOVED = (
+    "This conversation has moved to another home, which keeps the agent's users apart. "
+    "Files outside its project have stayed behind, where the operator can get them."
 )
 _OPEN_NETWORK = "with network access"
 _CLOSED_NETWORK = (
@@ -180,6 +184,10 @@ class Workplace:
         """Prepare the directory before the agent starts. Return whether that ends a session."""
         if self._projects is None:
             return False
+        if self.channel.has_record(MOVED_RECORD):
+            transcript.note(_MOVED)
+            self.add_note(f"Note from the chat system: {_MOVED}")
+            self.channel.remove_records(MOVED_RECORD)
         if self.location.branch and self._holding is None:
             self._holding = await self._projects.take_over(self.channel, self.location)
             self.location = self.location._replace(branch=self._holding.branch)

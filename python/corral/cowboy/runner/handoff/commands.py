@@ -77,6 +77,12 @@ class ChatCommand:
 
     async def _accept(self, offer: Offer) -> str:
         location = self._desk.locate_folder(Path(offer.folder))
+        if homes := self._desk.launcher.homes:
+            is_foreign = not location.project and homes.locate_directory(self._channel)
+            if is_foreign or not homes.is_personal(self._channel):
+                raise UsageError(
+                    "this chat does not use your own home; accept in a new direct chat"
+                )
         await self._copy_session(offer)
         crashpoint(COPIED)
         workplace = Workplace(self._desk.plan, self._channel, location)
@@ -106,7 +112,7 @@ class ChatCommand:
 
     def _describe(self, bookmark: Bookmark) -> str:
         """Several copies of one session have the same title."""
-        prompt = self._desk.read_last_prompt(bookmark.session_id)
+        prompt = self._desk.read_last_prompt(self._channel, bookmark.session_id)
         ending = f", last asked “{escape(prompt)}”" if prompt else ""
         return bookmark.describe() + ending
 
@@ -155,8 +161,9 @@ class ChatCommand:
         files = vendor.list_session_files(origin, offer.session_id)
         if not files:
             raise UsageError("the terminal's session no longer exists")
-        root = vendor.locate_sessions(desk.plan.environment)
-        sandbox = desk.launcher.sandbox
+        plan, launcher = desk.launcher.enter_home(desk.plan, self._channel)
+        root = vendor.locate_sessions(plan.environment)
+        sandbox = launcher.sandbox
         if sandbox is not None and root.is_relative_to(sandbox.plan.home):
             home = sandbox.plan.home
         else:
@@ -176,7 +183,9 @@ class ChatCommand:
             *names,
         ]
         try:
-            await self._pool.git.run(*command, grant=Grant(readable=files))
+            await self._pool.git.enter_home(self._channel).run(
+                *command, grant=Grant(readable=files)
+            )
         except CommandError as error:
             problem = "the session could not be copied to the agent's home"
             cause = "a folder there may be a symbolic link, or the disk is full"

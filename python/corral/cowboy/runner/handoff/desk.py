@@ -138,6 +138,12 @@ class Desk:
         problem = f"{printable(folder)} is not a folder that {self.pool.agent} shares with you"
         raise UsageError(problem)
 
+    def check_recipient(self, person: str, location: Location) -> None:
+        homes = self.launcher.homes
+        if homes and not location.project and person != homes.plan.owner:
+            problem = f"only {self.pool.agent}'s owner works in {printable(location.directory)}"
+            raise UsageError(problem, hint="hand off from a shared project, or to the owner")
+
     def find_location(self, folder: Path) -> Location | None:
         """Return the nearest of the agent's folders that has this one, if it may work there.
 
@@ -168,15 +174,20 @@ class Desk:
                     return name, above
         return self._propose_name(folder), folder
 
-    def list_session_files(self, session_id: str) -> list[Path]:
+    def locate_sessions(self, channel: Channel) -> Path:
+        vendor, _command = self.find_vendor()
+        plan, _launcher = self.launcher.enter_home(self.plan, channel)
+        return vendor.locate_sessions(plan.environment)
+
+    def list_session_files(self, channel: Channel, session_id: str) -> list[Path]:
         if not SESSION_ID.fullmatch(session_id):
             return []
         vendor, _command = self.find_vendor()
-        return vendor.list_session_files(vendor.locate_sessions(self.plan.environment), session_id)
+        return vendor.list_session_files(self.locate_sessions(channel), session_id)
 
-    def read_last_prompt(self, session_id: str) -> str:
+    def read_last_prompt(self, channel: Channel, session_id: str) -> str:
         vendor, _command = self.find_vendor()
-        for file in self.list_session_files(session_id):
+        for file in self.list_session_files(channel, session_id):
             if prompt := vendor.read_last_prompt(file):
                 return self.shorten_title(prompt)
         return ""

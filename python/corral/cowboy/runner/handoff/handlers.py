@@ -52,7 +52,11 @@ class DeskHandlers:
         """Name the agent's vendor, if the agent can take part in a hand-off."""
         self._reload()
         vendor, _command = self._desk.find_vendor()
-        return {"vendor": vendor.keyword, "channels": str(self._desk.channels)}
+        return {
+            "vendor": vendor.keyword,
+            "channels": str(self._desk.channels),
+            "has_homes": self._desk.launcher.homes is not None,
+        }
 
     async def check_folder(self, request: Request) -> dict[str, object]:
         """For a `folder` that is not shared, return the project that would share it."""
@@ -66,7 +70,8 @@ class DeskHandlers:
         """Replace the offer to `person`, and return the text for their chat."""
         # These two raise if the agent or the folder does not qualify.
         await self.describe_agent(request)
-        self._desk.locate_folder(Path(str(request["folder"])))
+        location = self._desk.locate_folder(Path(str(request["folder"])))
+        self._desk.check_recipient(str(request["person"]), location)
         session_id = _check_id(request["session_id"])
         title = self._desk.shorten_title(str(request["title"]))
         offer = Offer(session_id, title, str(request["folder"]), str(request["root"]), wall_ms())
@@ -88,6 +93,8 @@ class DeskHandlers:
             session_id = workplace.channel.session_id() or ""
             if SESSION_ID.fullmatch(session_id):
                 where = workplace.location.project or str(workplace.directory)
+                plan, _launcher = desk.launcher.enter_home(desk.plan, workplace.channel)
+                row["root"] = str(vendor.locate_sessions(plan.environment))
                 rows.append(row | {"session_id": session_id, "where": where})
         root = str(vendor.locate_sessions(desk.plan.environment))
         locks = str(desk.locks.folder)
@@ -122,7 +129,7 @@ class DeskHandlers:
         if forks.is_lent(workplace.channel, session_id):
             return False
         vendor, _command = self._desk.find_vendor()
-        files = self._desk.list_session_files(session_id)
+        files = self._desk.list_session_files(workplace.channel, session_id)
         if not files:
             return False
         visit = vendor.find_visit(files[0])
@@ -154,7 +161,8 @@ class DeskHandlers:
             hint = "send a message in the chat first; that replaces a removed clone"
             raise UsageError("the conversation's folder is gone", hint=hint)
         request = chat.build_request(desk.source)
-        variables = agent_environment(desk.plan, desk.pool.agent, request, "")
+        plan, launcher = desk.launcher.enter_home(desk.plan, workplace.channel)
+        variables = agent_environment(plan, desk.pool.agent, request, "")
         del variables[TOKEN_VARIABLE]  # the terminal is no run, and outlives the runner
         variables |= workplace.list_variables()
         if desk.plan.shared_memory is not None:
@@ -162,7 +170,7 @@ class DeskHandlers:
         environment = {os.fsdecode(key): os.fsdecode(value) for key, value in variables.items()}
         command = [*program, *vendor.list_resume_arguments(session_id, environment)]
         workplace.channel.create()
-        sandbox = desk.launcher.sandbox
+        sandbox = launcher.sandbox
         if sandbox and (grant := workplace.prepare_grant(sandbox)):
             sandbox.check()
             confined = sandbox.confine(command, environment["PATH"], workplace.directory, grant)

@@ -60,7 +60,7 @@ def find_reach(
     reserved = []
     if own := PROVIDERS.get(plan.provider):
         reserved = parse_entries(own.login_hosts)
-        has_login = os.path.lexists(plan.records.with_suffix(LOGIN_SUFFIX))
+        has_login = plan.uses_login and os.path.lexists(plan.records.with_suffix(LOGIN_SUFFIX))
         has_key = any(host in closed for host in reserved)
         if logs_in:
             closed = [host for host in closed if host not in reserved]

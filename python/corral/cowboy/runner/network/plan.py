@@ -20,6 +20,7 @@ class NetworkPlan:
     closed: tuple[str, ...] = ()  # for commands that have no key from which to derive them
     provider: str = ""  # to which the agent can log in
     may_ask: bool = True
+    uses_login: bool = True  # only the owner's home has it
 
 
 class Egress(NamedTuple):

@@ -1,6 +1,7 @@
 """One agent's sandbox: what its processes see, and the proof that bubblewrap works here."""
 
 import contextlib
+import copy
 import errno
 import json
 import os
@@ -8,7 +9,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import ClassVar, Final, Self
 
@@ -35,12 +36,35 @@ SYSTEM: Final = tuple(map(Path, (
 PROBE_TIMEOUT_S: Final = 20
 UNAVAILABLE: Final = "its sandbox cannot start; ask the operator"
 LIVE_SESSION: Final = "a sandbox cannot confine a live session; ask the operator"
+COMMON_FOLDER: Final = "common"
+_COMMON_PARTS: Final = (".ssh", ".config/git")
 _NOT_VISIBLE_STATUS: Final = 97
 _INSTALL_HINT: Final = "install the package bubblewrap, such as: sudo apt install bubblewrap"
 _NAMESPACE_HINT: Final = (
     "allow unprivileged user namespaces; on Ubuntu 24.04, load its AppArmor profile "
     "bwrap-userns-restrict. docs/how-to/sandbox.md has the commands"
 )
+
+
+@dataclass(frozen=True, kw_only=True)
+class HomesPlan:
+    """Gives each person, group room and webhook but the owner a home in `folder`."""
+
+    __pydantic_config__: ClassVar = {"extra": "forbid"}
+
+    folder: Path
+    owner: str = ""
+    client: str = ""  # of the gateway, through which the owner writes
+    owner_channels: tuple[str, ...] = ()  # of `corral say`
+    agents: tuple[str, ...] = ()  # members of rooms who are no people
+    earlier: tuple[Path, ...] = ()  # the homes with the sessions from before
+    scripts: Mapping[str, Path] = field(default_factory=dict)  # the owner's, by a command's word
+    post_key: Path | None = None
+
+    @property
+    def common(self) -> Path:
+        """Has the SSH key and git's identity, which every home shows read-only."""
+        return self.folder / COMMON_FOLDER
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,6 +88,7 @@ class SandboxPlan:
     vendors: tuple[str, ...] = ()  # whose deny and ask rules it gets from the user's home
     instructions: bool = False  # it gets their instructions and skills too
     network: NetworkPlan | None = None  # without one, it has the machine's network and its keys
+    homes: HomesPlan | None = None  # without one, all conversations have `home`
 
     @classmethod
     def parse_json(cls, text: str | bytes) -> Self:
@@ -96,6 +121,9 @@ class Sandbox:
         if plan.network:
             self.variables[ISOLATED] = "1"
         self._has_worked = False
+        self._homes = (plan.home, plan.homes.folder) if plan.homes else (plan.home,)
+        self._common: Path | None = None
+        self._scripts: Mapping[str, Path] = {}
         self._copies = Copies(plan.home)
         self._vendors = [vendor for vendor in VENDORS if vendor.keyword in plan.vendors]
         login_script = Path(__file__).with_name("login_path.sh")
@@ -103,6 +131,28 @@ class Sandbox:
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
         # All of Corral's virtual environment is read-only, because its links are trusted.
         self._own = own if sys.prefix == sys.base_prefix else [*own, Path(sys.prefix)]
+
+    def replace_home(self, home: Path) -> Self:
+        """Return the sandbox for one of the plan's `homes`, or for their common folder."""
+        other = copy.copy(self)
+        if self.plan.homes:
+            other._leave_owner(self.plan.homes, home)
+        return other
+
+    def _leave_owner(self, homes: HomesPlan, home: Path) -> None:
+        plan = self.plan
+        self.plan = replace(
+            plan,
+            home=home,
+            frozen=(*plan.frozen, homes.common),
+            network=plan.network and replace(plan.network, uses_login=False),
+        )
+        self.variables = self.variables | {"HOME": str(home)}
+        if home == homes.common:
+            self._vendors = []
+        else:
+            self._common = homes.common
+            self._scripts = homes.scripts
 
     def enclose(
         self,
@@ -113,6 +163,8 @@ class Sandbox:
     ) -> tuple[list[str], dict[bytes, bytes]]:
         """Return the command and the variables to execute. Raises `OSError` as `confine` does."""
         variables = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
+        if grant.egress:  # the agent or its transcriber
+            command = [str(self._scripts.get(word, word)) for word in command]
         prefix = self.confine(command, variables.get("PATH", ""), directory, grant)[: -len(command)]
         try:
             words, variables = self.isolate(prefix, command, variables, grant.egress)
@@ -206,7 +258,9 @@ class Sandbox:
     ) -> list[str]:
         """Return the words that go before the command. Raises `ConfigError` and `OSError`."""
         layout = self.build_layout(command, search_path, grant)
-        system_files.replace_passwd(layout, self._copies, self.plan.home, self.plan.user_home)
+        system_files.replace_passwd(
+            layout, self._copies, self.plan.home, self.plan.user_home, self._common
+        )
         system_files.replace_ssh_includes(layout, self._copies)
         system_files.replace_resolver(layout, self._copies)
         if self.plan.network:
@@ -226,6 +280,10 @@ class Sandbox:
         programs: list[Path] = []
         for words in (command, *plan.helpers):
             programs += list_program_paths(words, search_path, changeable)
+        if plan.home != self._homes[0]:  # a program must not bring along the owner's folder
+            owners = self._resolve((*self._homes, *plan.workplaces[:1]), Layout())
+            programs = [path for path in programs if path not in owners]
+            programs += [path for path in self._scripts.values() if not path.is_symlink()]
         hidden = self._resolve((plan.user_home, *plan.hidden), Layout())
         own = self._resolve(self._own, layout, is_trusted=True)
         writable = self._resolve((plan.home, *plan.writable, *grant.writable), layout)
@@ -302,12 +360,14 @@ class Sandbox:
         if self.plan.network:
             for vendor in self._vendors:
                 texts |= vendor.isolated_files
+        common = {name: self._common / name for name in _COMMON_PARTS if self._common}
+        names += common
         folders = [(home / name).parent for name in (*names, *texts, *self._list_instructions())]
         if not (folders and home.is_dir()):
             return
         texts |= self._read_rules()
         sources = {name: self._copies.store(text) for name, text in texts.items()}
-        sources |= self._find_instructions()
+        sources |= self._find_instructions() | common
         overlays = {home / name: source for name, source in sources.items()}
         points = dict.fromkeys(folders, True)  # whether each mount point is a folder
         points |= {point: source.is_dir() for point, source in overlays.items()}
@@ -328,7 +388,7 @@ class Sandbox:
         return any(is_within(step, changeable) for step in (*links, real))
 
     def list_changeable(self) -> list[Path]:
-        paths = (self.plan.home, *self.plan.writable, *self.plan.workplaces)
+        paths = (*self._homes, *self.plan.writable, *self.plan.workplaces)
         return [Path(os.path.realpath(path)) for path in paths]
 
     def _resolve(

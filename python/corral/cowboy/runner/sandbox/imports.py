@@ -43,7 +43,7 @@ def read_rules(vendors: Sequence[Vendor], user_home: Path, home: Path) -> dict[s
             continue
         try:
             user_rules = files.read_text(user_home / name)
-            text = vendor.merge_rules(user_rules, _read_own(home, name), user_home)
+            text = vendor.merge_rules(user_rules, read_own(home, name), user_home)
         except files.FileError as error:
             is_absent = isinstance(error.__cause__, FileNotFoundError | NotADirectoryError)
             if is_absent and not os.path.lexists(user_home / name):
@@ -56,7 +56,7 @@ def read_rules(vendors: Sequence[Vendor], user_home: Path, home: Path) -> dict[s
     return merged
 
 
-def _read_own(home: Path, name: str) -> str:
+def read_own(home: Path, name: str) -> str:
     """Read a file of the agent's, through no link, or return nothing."""
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         descriptor = None
@@ -115,7 +115,7 @@ def silence_agents(vendors: Sequence[Vendor], home: Path, prefix: Sequence[str])
     """Turn off an agent's own calls, where only its settings file can. `prefix` is as above."""
     for vendor in vendors:
         name = vendor.settings_file
-        if name and (text := vendor.isolate_settings(_read_own(home, name))):
+        if name and (text := vendor.isolate_settings(read_own(home, name))):
             _run_script(prefix, _REPLACE, [str(home / name)], text)
 
 

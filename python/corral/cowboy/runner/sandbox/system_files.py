@@ -24,7 +24,9 @@ SSH_KEY: Final = ".ssh/id_ed25519"
 _INCLUDE: Final = re.compile(r"^[ \t]*include[ \t=]+(.+)", re.IGNORECASE | re.MULTILINE)
 
 
-def replace_passwd(layout: Layout, copies: Copies, home: Path, user_home: Path) -> None:
+def replace_passwd(
+    layout: Layout, copies: Copies, home: Path, user_home: Path, key_home: Path | None = None
+) -> None:
     """Make the private home the account's home, because ssh ignores HOME.
 
     If the settings show files of the user's `.ssh`, ssh keeps them until the agent has a key.
@@ -32,7 +34,7 @@ def replace_passwd(layout: Layout, copies: Copies, home: Path, user_home: Path) 
     mounted = [path for path, access in layout.mounts.items() if access in VISIBLE]
     ssh_folder = user_home.resolve() / ".ssh"
     shows_user_ssh = any(path.is_relative_to(ssh_folder) for path in (*layout.links, *mounted))
-    if shows_user_ssh and not os.path.lexists(home / SSH_KEY):
+    if shows_user_ssh and not os.path.lexists((key_home or home) / SSH_KEY):
         return
     try:
         user = pwd.getpwuid(os.getuid())

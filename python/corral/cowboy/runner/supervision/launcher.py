@@ -3,7 +3,7 @@
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from corral.cowboy.runner.sandbox.confinement import OUTSIDE, Grant, Sandbox
 from corral.cowboy.runner.supervision import cgroup, spawn
@@ -15,6 +15,11 @@ from corral.cowboy.runner.supervision.containment import (
 )
 from corral.cowboy.runner.supervision.store import RecordPhase, RecordStore, RunRecord
 from corral.cowboy.runner.supervision.verify_exit import Scanner
+
+if TYPE_CHECKING:
+    from corral.cowboy.runner.directories import Channel
+    from corral.cowboy.runner.homes.registry import Homes
+    from corral.cowboy.runner.plan import ProgramPlan
 
 
 class Launched(NamedTuple):
@@ -41,12 +46,19 @@ class Launcher:
         self.sandbox = sandbox
         self.network = sandbox.plan.network if sandbox else None
         self.directory = directory
+        self.homes: Homes | None = None
         self.limits = cgroup.LimitEvents.of_this_process()
         self._nofile_soft, self.nofile_hard = spawn.raise_nofile_limit()
         self._boot = boot
         self._root = root
         self._scanner = Scanner(os.getpid())
         self._strays = Strays()
+
+    def enter_home(
+        self, plan: "ProgramPlan", channel: "Channel | None"
+    ) -> "tuple[ProgramPlan, Launcher]":
+        """Return the plan and the launcher for a conversation's processes, or for nobody's."""
+        return self.homes.enter(plan, channel) if self.homes else (plan, self)
 
     def record(self, turn: str, attempt: int, token: str) -> RunRecord:
         """Return an unsaved record that has no process yet."""

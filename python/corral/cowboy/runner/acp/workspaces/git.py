@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.network.plan import Egress
 from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT, TOKEN_VARIABLE, AcpPlan
 from corral.cowboy.runner.sandbox.confinement import OUTSIDE, Grant
@@ -35,13 +36,21 @@ class Git:
     """Runs git, and the few other programs that clones need.
 
     Only `run_in` and a `grant` use the agent's sandbox, from which a source cannot be written.
+    Where conversations have their own homes, that shows none of them without a `channel`.
     """
 
-    def __init__(self, plan: AcpPlan, launcher: Launcher) -> None:
+    def __init__(self, plan: AcpPlan, launcher: Launcher, channel: Channel | None = None) -> None:
         self.leaders: set[int] = set()  # pids that only this object may reap
         self.is_sandboxed = launcher.sandbox is not None
-        self._plan = plan
-        self._launcher = launcher
+        self.homes = launcher.homes
+        self._source_plan = plan
+        self._plan, self._launcher = launcher.enter_home(plan, channel)
+
+    def enter_home(self, channel: Channel) -> "Git":
+        """Return a git that has the conversation's own settings."""
+        git = Git(self._source_plan, self._launcher, channel)
+        git.leaders = self.leaders
+        return git
 
     @property
     def environment(self) -> Mapping[str, str]:

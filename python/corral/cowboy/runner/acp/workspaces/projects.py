@@ -86,7 +86,7 @@ class Projects:
             name = self._plan.default_project or ""
         project = self._plan.projects.get(name)
         if project is None:  # `prepare` refuses a project that is gone
-            directory = None if name else self._plan.working_directory
+            directory = None if name else self._locate_working_directory(channel)
             return Location(name, Path(directory or channel.directory), first_session=first)
         checkout = self._checkouts.locate(name, lineage.id)
         if project["checkout"] == "shared":
@@ -227,6 +227,10 @@ class Projects:
         if location.project and not self._plan.default_project:
             paragraphs.append(f"`!project {DEFAULT_PROJECT}` leaves the project.")
         return "\n\n".join(paragraphs)
+
+    def _locate_working_directory(self, channel: Channel) -> Path | str | None:
+        own = self.git.homes.locate_directory(channel) if self.git.homes else None
+        return own or self._plan.working_directory
 
     def _read_current(
         self, channel: Channel, request: PrepareRequest, clears: bool, lineage: Lineage

@@ -1,0 +1,189 @@
+"""Plan the homes of an agent's users, record its owner once, and say what they still share."""
+
+import contextlib
+import json
+import os
+import sqlite3
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from corral.core import files
+from corral.core.errors import ConfigError, CorralError
+from corral.core.sqlfiles import load_sql
+from corral.core.text import printable
+from corral.cowboy import strictjson
+from corral.cowboy.runner.directories import make_private, write_durably
+from corral.cowboy.runner.network.plan import LOGIN_SUFFIX
+from corral.cowboy.runner.sandbox.confinement import HomesPlan, SandboxPlan
+from corral.cowboy.shapes import parse_object
+from corral.gateway import domain
+from corral.local import shared_identity
+from corral.local.config import accounts
+from corral.local.config.description import USER, Description
+from corral.local.stack import invitations
+from corral.local.stack.bridge import PERSON
+from corral.local.stack.gateway import CLIENT
+from corral.local.stack.location import PEOPLE_SUFFIX
+from corral.local.stack.own_agent import OwnAgent
+
+SQL: Final = load_sql("corral.local", "sql/homes.sql")
+RECORD_FILE: Final = "owner.json"
+SET_ASIDE: Final = "earlier"  # the home that several people could write
+_SAY: Final = "say"  # the client, context and channel of `corral say`
+
+
+@dataclass(frozen=True)
+class Record:
+    """What was true when `isolate` was first turned on."""
+
+    owner: str
+    was_shared: bool
+    was_unconfined: bool
+
+
+def add_homes(name: str, agent: OwnAgent, described: Description, directory: Path) -> OwnAgent:
+    """Nothing is written. Raises `CorralError`."""
+    plan = agent.plan_sandbox()
+    folder = plan.home.with_suffix(PEOPLE_SUFFIX)
+    proposed = agent.owner or _find_first_person(name, described)
+    record = _read_record(folder) or _examine_past(name, plan, proposed, described, directory)
+    earlier = [folder / SET_ASIDE if record.was_shared else plan.home]
+    if record.was_unconfined:
+        earlier.insert(0, plan.user_home)
+    homes = HomesPlan(
+        folder=folder,
+        owner=record.owner or proposed,
+        client=CLIENT,
+        owner_channels=(_SAY, domain.channel(_SAY, _SAY)),
+        agents=() if described.accounts else _list_ghosts(directory),
+        earlier=tuple(earlier),
+        scripts=_find_scripts(agent),
+    )
+    return replace(agent, sandbox_plan=replace(plan, homes=homes))
+
+
+def store_homes(name: str, plan: SandboxPlan, homes: HomesPlan) -> None:
+    """The record is written last, so the next start repeats this after a kill."""
+    aside = homes.folder / SET_ASIDE
+    record = Record(homes.owner, aside in homes.earlier, plan.user_home in homes.earlier)
+    stored = _read_record(homes.folder)
+    make_private(homes.folder)
+    if stored is None and record.was_shared:
+        if not aside.exists():
+            plan.home.rename(aside)
+        plan.home.with_suffix(LOGIN_SUFFIX).unlink(missing_ok=True)
+        for target in (plan.home, homes.common):
+            shared_identity.copy_identity(plan, aside, target)
+        files.sync_folder(plan.home.parent)
+        _note(
+            f"several people could write {name}'s home, so nobody inherits it; it is in {aside}",
+            "Conversations of Claude and Codex take their sessions along. Repeat any login.",
+            f"Check {plan.workplaces[0]} for settings and hooks that others have left.",
+        )
+    elif stored is None:
+        shared_identity.copy_identity(plan, plan.home, homes.common)
+    if stored != record:
+        write_durably(homes.folder / RECORD_FILE, json.dumps(asdict(record)).encode())
+
+
+def announce_homes(name: str, agent: OwnAgent, homes: HomesPlan, bridge: Mapping[str, Any]) -> None:
+    owner = homes.owner or f"`corral say`; agents.{name}.owner can name a person"
+    lines = [f"{agent.directory} and any saved login serve only {owner}."]
+    if agent.owner not in ("", homes.owner):
+        lines.append(f"To hand them to {agent.owner}, edit {homes.folder / RECORD_FILE}.")
+    if shared := [*agent.plan_sandbox().workplaces[1:], *agent.sandbox_writable]:
+        paths = ", ".join(map(str, shared))
+        lines.append(f"All can write, and so influence each other through: {paths}.")
+    if homes.scripts:
+        lines.append(f"All use, and the owner's chats can change: {', '.join(homes.scripts)}.")
+    for hook, settings in _list_hooks(name, bridge):
+        if not settings.get("isolated", True):
+            room = settings.get("room")
+            lines.append(f"The webhook {hook} shares the conversation and the home of {room}.")
+    if not agent.isolate:
+        lines.append("The homes stay apart, although isolate is now off.")
+    _note(f"{name} has a home for each person, group room and webhook", *lines)
+
+
+def _read_record(folder: Path) -> Record | None:
+    path = folder / RECORD_FILE
+    if not os.path.lexists(path):
+        return None
+    try:
+        return strictjson.parse(Record, files.read_text(path))
+    except ConfigError as error:
+        raise ConfigError(f"{path}: {error.message}", hint="restore it from a backup") from None
+
+
+def _find_first_person(name: str, described: Description) -> str:
+    if described.bridge is None:
+        return ""
+    tables = {"bridge": described.bridge, "agents": described.bridge.get("agents", {})}
+    return accounts.find_first_person(tables, name) or ("" if described.accounts else USER)
+
+
+def _list_ghosts(directory: Path) -> tuple[str, ...]:
+    """A removed agent, such as the demo's, stays in the trial room, where it is no person."""
+    ghosts: list[str] = []
+    with contextlib.suppress(CorralError):  # the room's set-up reports it
+        for invited in invitations.read_record(directory).values():
+            ghosts += invited
+    return tuple(ghosts)
+
+
+def _examine_past(
+    name: str, plan: SandboxPlan, owner: str, described: Description, directory: Path
+) -> Record:
+    """A home counts as shared if the settings let others in, or if somebody else has used it."""
+    states = [side / "state" / name for side in (directory, directory / "agents")]
+    states = [state for state in states if (state / "ledger.db").exists()]
+    if not states:
+        return Record(owner, was_shared=False, was_unconfined=False)
+    lists = described.list_allowed(name)
+    users = set(min(lists, key=lambda allowed: len(allowed - {owner}), default=()))
+    for state in states:
+        users.update(_list_users(state))
+    has_others = bool(users - {owner, PERSON, ""} or _list_hooks(name, described.bridge or {}))
+    has_moved = (plan.home.with_suffix(PEOPLE_SUFFIX) / SET_ASIDE).exists()
+    return Record(
+        owner,
+        was_shared=has_moved or (has_others and plan.home.exists()),
+        was_unconfined=not plan.home.with_suffix(".json").exists(),
+    )
+
+
+def _list_users(state: Path) -> Iterator[str]:
+    """Yield who has written to the agent, and `*` where that could have been anybody."""
+    try:
+        for path in state.glob("channels/*.chat"):
+            chat = parse_object(path.read_text(errors="replace"))
+            yield "*" if chat.get("group") else str(chat.get("owner"))
+        address = f"{(state / 'ledger.db').as_uri()}?mode=ro"
+        with contextlib.closing(sqlite3.connect(address, uri=True)) as ledger:
+            for (sender,) in ledger.execute(SQL["senders"]):
+                yield os.fsdecode(sender or "")
+    except (OSError, sqlite3.Error):
+        yield "*"
+
+
+def _list_hooks(name: str, bridge: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]]:
+    hooks = bridge.get("webhooks", {}).items()
+    return [(hook, settings) for hook, settings in hooks if settings.get("agent") == name]
+
+
+def _find_scripts(agent: OwnAgent) -> dict[str, Path]:
+    """Return the files of the working directory that the agent's commands name."""
+    scripts = {}
+    for word in (*agent.runner["command"], *(agent.runner.get("transcriber") or ())):
+        path = Path(agent.directory, word)
+        is_path = "." in word or "/" in word  # a plain word may be a subcommand
+        if is_path and path.is_relative_to(agent.directory) and os.path.isfile(path):  # noqa: PTH113
+            scripts[word] = path
+    return scripts
+
+
+def _note(*lines: str) -> None:
+    print("up: " + "\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)

@@ -1,0 +1,4 @@
+-- Queries of an agent's ledger, which is SQLite.
+
+-- name: senders
+SELECT DISTINCT sender FROM turns;
