@@ -10,6 +10,7 @@ from dataclasses import dataclass
 import aiohttp
 import pytest
 
+from corral.bridge.matrix.messages import PARTIAL
 from corral.local.servers import synapse
 from corral.local.servers.encrypting_client import ENCRYPTION_ON, EncryptingPerson
 from corral.local.servers.matrix_client import Person, shown
@@ -49,7 +50,11 @@ class Room:
 
     async def sees(self, text):
         def is_wanted(event):
-            return event["sender"] == SCOUT and text in shown(event)
+            return (
+                event["sender"] == SCOUT
+                and text in shown(event)
+                and PARTIAL not in event["content"]
+            )
 
         try:
             return await self.person.until(self.id, is_wanted, text, WAIT_S)
@@ -164,7 +169,7 @@ async def test_three_people_share_an_agent_and_nothing_else(agent, blockbuster):
             assert "nobody inherits it" in shell.printed
             public = shell.run("sandbox", f"--dir={base}", "--ssh-key").stdout
             write(lab.home / ".ssh/authorized_keys", public)
-            assert await rooms["bob"].tell("moved") == "oldbob,moved"
+            assert await rooms["bob"].tell("later") == "oldbob,later"
             await plant_and_look(lab, rooms)
             await hand_off_and_resume(lab, shell, base, agent, rooms["ada"])
             shell.run("backup", f"--dir={base}", f"{lab.home}/backup")

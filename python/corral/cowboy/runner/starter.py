@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from corral.core import logs
 from corral.core.chat.commands import DIFF, HANDOFF, TAKEBACK
@@ -119,6 +120,7 @@ class Starter:
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
         self._retentions: dict[str, Retention] = {}  # of exec sources that have homes
         self._sweepers: list[asyncio.Task[None]] = []
+        self._exec_runs: WeakValueDictionary[str, ExecRun] = WeakValueDictionary()  # by session
         self._open_homes()
         self._pools = self._create_pools()
         self._desks: dict[str, Desk] = {}  # by source
@@ -145,10 +147,14 @@ class Starter:
         homes = Homes(self._agent, sandbox.plan.homes, self._launcher, sandbox)
         self._launcher.homes = homes
         for source, plan in self._plans.items():
-            if isinstance(plan, ExecPlan):  # its runs end long before anything expires
+            if isinstance(plan, ExecPlan):
                 self._retentions[source] = Retention(
-                    self._agent, source, self._channels, lambda _: False, lambda _: False, homes
+                    self._agent, source, self._channels, self._has_run, self._has_run, homes
                 )
+
+    def _has_run(self, channel: Channel) -> bool:
+        run = self._exec_runs.get(channel.session)
+        return run is not None and run.result is None
 
     def _create_pools(self) -> "dict[str, Pool]":
         plans = {source: plan for source, plan in self._plans.items() if isinstance(plan, AcpPlan)}
@@ -495,6 +501,7 @@ class Starter:
             secrets=to_redact,
             list_processes=containment.list_processes,
         )
+        self._exec_runs[request.session] = run
         return run, record
 
     def _collect_secrets(self, source: str, plan: ExecPlan) -> Secrets:

@@ -119,10 +119,10 @@ async def test_a_conversation_takes_along_only_its_session(runner, sandbox, tmp_
 async def test_a_login_serves_only_the_owner(runner, sandbox, tmp_path):
     write(tmp_path / "owner/.claude/.credentials.json", "{}")
     await runner.start(**SHELL)
-    assert await runner.say("echo yes", **message("ada")) == "yes"
-    assert "setup-token" in (await runner.prepare("echo yes", **message("bob"))).reason
+    assert await runner.say("printf yes", **message("ada")) == "yes"
+    assert "setup-token" in (await runner.prepare("printf yes", **message("bob"))).reason
     await runner.start(**SHELL, environment={"ANTHROPIC_API_KEY": "a-dummy-key"})
-    assert await runner.say("echo yes", **message("bob")) == "yes"
+    assert await runner.say("printf yes", **message("bob")) == "yes"
 
     write(tmp_path / "owner.login", "")
     network = NetworkPlan(records=tmp_path / "owner", provider="anthropic")
