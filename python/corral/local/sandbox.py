@@ -74,7 +74,7 @@ def execute_inside(
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}
     variables |= sandbox.default_variables | sandbox.variables | LOGIN_VARIABLES
-    common = plan.home.with_suffix(PEOPLE_SUFFIX) / COMMON_FOLDER
+    common = _find_common_folder(plan) if shares_key else None
     if network := plan.network:
         log = network.records.with_suffix(f"{REFUSALS_SUFFIX}-{os.getpid()}")
         egress = Egress(refused=log, uses_keys=False, logs_in=logs_in)
@@ -83,11 +83,20 @@ def execute_inside(
             write_private(network.records.with_suffix(LOGIN_SUFFIX), "")
         with contextlib.suppress(KeyboardInterrupt):
             offer_hosts(plan, network, take_refusals(log))
-    elif common.exists():
-        status = _run_command([*prefix, *command], variables)
-    else:
-        os.execve(prefix[0], [*prefix, *command], variables)
-    if shares_key and status == 0 and common.exists():
+        _finish(plan, status, common)
+    if common:
+        _finish(plan, _run_command([*prefix, *command], variables), common)
+    os.execve(prefix[0], [*prefix, *command], variables)
+
+
+def _find_common_folder(plan: SandboxPlan) -> Path | None:
+    folder = plan.home.with_suffix(PEOPLE_SUFFIX) / COMMON_FOLDER
+    return folder if folder.exists() else None
+
+
+def _finish(plan: SandboxPlan, status: int, common: Path | None) -> NoReturn:
+    """With `common`, show the SSH key to the agent's other homes."""
+    if common and status == 0:
         from corral.local.shared_identity import copy_identity
 
         copy_identity(plan, plan.home, common)

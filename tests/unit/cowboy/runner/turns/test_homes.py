@@ -1,9 +1,15 @@
 """People who share an isolated agent share neither its home nor its working directory."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
+from corral.core.errors import UsageError
 from corral.core.wire.chats import Chat, digest_user
+from corral.cowboy import late
 from corral.cowboy.attachments import Attachment, encode
+from corral.cowboy.daemon.post_handlers import PostHandlers
+from corral.cowboy.domain import session_id
 from corral.cowboy.runner.acp import retention
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.homes import registry
@@ -40,6 +46,7 @@ def sandbox(runner, tmp_path):
     homes = HomesPlan(
         folder=tmp_path / "all",
         owner="ada",
+        post_key=tmp_path / late.POST_KEY_FILE,
         client="bridge",
         earlier=(tmp_path / "earlier",),
         scripts={"./agent": tmp_path / "work/agent"},
@@ -161,3 +168,18 @@ async def test_only_a_one_offs_own_home_ends_with_it(runner, sandbox, tmp_path, 
     await runner.start(**SHELL)
     await until_true(lambda: not list(runner.channels.glob("*.home")), WAIT_S, "a sweep")
     assert {path.name[:7] for path in tmp_path.glob("all/*")} == {"common", "webhook"}
+
+
+async def test_a_post_needs_its_conversations_proof(runner, sandbox, tmp_path):
+    write(tmp_path / late.POST_KEY_FILE, "key")
+    await runner.start(**SHELL)
+    bob = message("bob", session=session_id("scout", "a2a", b"bob"))
+    proof = await runner.say("printf $CORRAL_POST_PROOF", **bob)
+    daemon = Mock(agent="scout", settings=Mock(runtime_path=lambda _: tmp_path))
+    engine = AsyncMock(config=Mock(late_output=False))
+    engine.name = "a2a"
+    handlers = PostHandlers(daemon, Mock(find_engine=lambda _: (engine, "turn")))
+    for channel, error in ((b"ada", "only to its own"), (b"bob", "does not accept posts")):
+        engine.find_turn.return_value = late.Route(channel=channel)
+        with pytest.raises(UsageError, match=error):
+            await handlers.post({"turn_id": "turn", "proof": proof})
