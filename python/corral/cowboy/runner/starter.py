@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from corral.cowboy.runner.acp.retention import Retention
     from corral.cowboy.runner.acp.run import AcpRun
     from corral.cowboy.runner.handoff.desk import Desk
+    from corral.cowboy.runner.homes.registry import Homes
     from corral.cowboy.runner.run_kinds import Run
 
 RUNS_MAX = 1024
@@ -121,6 +122,7 @@ class Starter:
         self._retentions: dict[str, Retention] = {}  # of exec sources that have homes
         self._sweepers: list[asyncio.Task[None]] = []
         self._exec_runs: WeakValueDictionary[str, ExecRun] = WeakValueDictionary()  # by session
+        self._homes: Homes | None = None
         self._open_homes()
         self._pools = self._create_pools()
         self._desks: dict[str, Desk] = {}  # by source
@@ -145,6 +147,7 @@ class Starter:
         from corral.cowboy.runner.homes.registry import Homes
 
         homes = Homes(self._agent, sandbox.plan.homes, self._launcher, sandbox)
+        self._homes = homes
         self._launcher.homes = homes
         for source, plan in self._plans.items():
             if isinstance(plan, ExecPlan):
@@ -328,7 +331,7 @@ class Starter:
         return Started(TamqRun(plan, request, on_over), record)
 
     def _assign_home(self, plan: Plan | None, request: PrepareRequest) -> None:
-        homes = self._launcher.homes
+        homes = self._homes
         if not (homes and self._channels and isinstance(plan, ExecPlan | AcpPlan)):
             return
         pool = self._pools.get(request.source)
@@ -348,10 +351,10 @@ class Starter:
 
     def _find_resident(self, request: PrepareRequest) -> Channel | None:
         """Return the request's channel if it has been given a home."""
-        if not (self._launcher.homes and self._channels):
+        if not (self._homes and self._channels):
             return None
         channel = Channel(self._channels, request.session)
-        return channel if self._launcher.homes.read_name(channel) else None
+        return channel if self._homes.read_name(channel) else None
 
     def _find_transcriber(
         self, plan: ExecPlan | AcpPlan, request: PrepareRequest
@@ -506,7 +509,7 @@ class Starter:
 
     def _collect_secrets(self, source: str, plan: ExecPlan) -> Secrets:
         """Return the source's secrets, cached until the inherited variables change."""
-        if self._launcher.homes:  # each has other login files
+        if self._homes:  # each has other login files
             return Secrets(plan.environment)
         if self._variables != self._inheritance.variables:
             self._variables = dict(self._inheritance.variables)

@@ -10,7 +10,6 @@ import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from corral.core import logs
 from corral.core.clock import wall_ms
@@ -21,9 +20,7 @@ from corral.cowboy.runner.acp.work import interruptions
 from corral.cowboy.runner.directories import DRAFT, RETENTION_S, Channel, write_durably
 from corral.cowboy.runner.plan import session_uuid
 from corral.cowboy.runner.protocol import PrepareRequest
-
-if TYPE_CHECKING:
-    from corral.cowboy.runner.homes.registry import Homes
+from corral.cowboy.runner.supervision.launcher import HomeLookup
 
 SWEEP_INTERVAL_S = 3600.0
 SOURCE_MAX_BYTES = 1024 * 1024 * 1024  # of uploads
@@ -50,7 +47,7 @@ class Retention:
         channels: Path,
         is_open: Callable[[Channel], bool],
         is_busy: Callable[[Channel], bool],
-        homes: "Homes | None" = None,
+        homes: HomeLookup | None = None,
     ) -> None:
         self._homes = homes
         self._agent = agent

@@ -3,9 +3,9 @@
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from corral.cowboy.runner.sandbox.confinement import OUTSIDE, Grant, Sandbox
+from corral.cowboy.runner.sandbox.confinement import OUTSIDE, Grant, HomesPlan, Sandbox
 from corral.cowboy.runner.supervision import cgroup, spawn
 from corral.cowboy.runner.supervision.containment import (
     CgroupContainment,
@@ -18,7 +18,6 @@ from corral.cowboy.runner.supervision.verify_exit import Scanner
 
 if TYPE_CHECKING:
     from corral.cowboy.runner.directories import Channel
-    from corral.cowboy.runner.homes.registry import Homes
     from corral.cowboy.runner.plan import ProgramPlan
 
 
@@ -26,6 +25,22 @@ class Launched(NamedTuple):
     child: spawn.Child
     containment: Containment
     record: RunRecord
+
+
+class HomeLookup(Protocol):
+    """What conversations need of `homes.registry.Homes`, which most runners never load."""
+
+    plan: HomesPlan
+
+    def enter(
+        self, plan: "ProgramPlan", channel: "Channel | None"
+    ) -> "tuple[ProgramPlan, Launcher]": ...
+
+    def locate_directory(self, channel: "Channel") -> Path | None: ...
+
+    def is_personal(self, channel: "Channel") -> bool: ...
+
+    def remove_own(self, channel: "Channel") -> None: ...
 
 
 class Launcher:
@@ -46,7 +61,7 @@ class Launcher:
         self.sandbox = sandbox
         self.network = sandbox.plan.network if sandbox else None
         self.directory = directory
-        self.homes: Homes | None = None
+        self.homes: HomeLookup | None = None
         self.limits = cgroup.LimitEvents.of_this_process()
         self._nofile_soft, self.nofile_hard = spawn.raise_nofile_limit()
         self._boot = boot

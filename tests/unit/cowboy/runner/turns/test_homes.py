@@ -48,7 +48,7 @@ def sandbox(runner, tmp_path):
         owner="ada",
         post_key=tmp_path / late.POST_KEY_FILE,
         client="bridge",
-        earlier=(tmp_path / "earlier",),
+        earlier=(tmp_path, tmp_path / "earlier"),
         scripts={"./agent": tmp_path / "work/agent"},
     )
     places = {"user_home": tmp_path, "workplaces": [tmp_path / "work"]}
@@ -107,12 +107,15 @@ async def test_a_chat_leaves_its_home_when_somebody_joins(runner, sandbox, tmp_p
     assert "moved to another home" in reply
 
 
-async def test_a_conversation_takes_along_only_its_session(runner, sandbox, tmp_path, monkeypatch):
+@pytest.mark.parametrize("origin", ["earlier", "."])  # the second is the user's own home
+async def test_a_conversation_takes_along_only_its_session(
+    origin, runner, sandbox, tmp_path, monkeypatch
+):
     def fail(_):
         raise OSError
 
     for name in ("projects/a/aaaaaaaa.jsonl", "projects/a/bbbbbbbb.jsonl", "settings.json"):
-        write(tmp_path / "earlier/.claude" / name, "{}")
+        write(tmp_path / origin / ".claude" / name, "{}")
     write(Channel(runner.channels, "bob").locate_record("session"), "bbbbbbbb")
     await runner.start(**SHELL)
     with monkeypatch.context() as patch:
