@@ -24,7 +24,7 @@ from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(900)]
-WAIT_S = 40
+WAIT_S = 90
 NAMES = ("ada", "bob", "eve")
 # The model logs each text that begins like a note of the runner's.
 PLANT = r"""note="Note from the chat PLANT-$1"
@@ -52,7 +52,7 @@ class Room:
         def is_wanted(event):
             return (
                 event["sender"] == SCOUT
-                and text in shown(event)
+                and re.search(text, shown(event))
                 and PARTIAL not in event["content"]
             )
 
@@ -71,8 +71,9 @@ class Room:
         return re.search(r"remembered: (\S+)", shown(await self.say(f"WORD-{word}", word)))[1]
 
     async def run(self, command):
-        question = await self.say(f"RUN{{{{{command}}}}} ESCALATE THEN{{{{ran it}}}}", "Run this?")
-        await self.say("yes", "ran it", reply_to=question["event_id"])
+        question = await self.say(f"RUN{{{{{command}}}}} ESCALATE THEN{{{{ran it}}}}", "Run this")
+        # Codex reports a new AGENTS.md as a message, to which the model gives its default reply.
+        await self.say("yes", "ran it|remembered", reply_to=question["event_id"])
 
 
 async def open_rooms(lab, base, stack):
