@@ -107,7 +107,7 @@ def values(of: Turn) -> dict[str, Any]:
 
 def test_the_table_of_other_values_has_every_field() -> None:
     in_turn_extras = {"chat", "approval", "attachments", "reply_fields", "wants_reports"}
-    assert set(OTHERWISE) | FIXED | in_turn_extras == set(FIELDS)
+    assert set(OTHERWISE) | FIXED | in_turn_extras | {"active_at_ms"} == set(FIELDS)
 
 
 def test_the_common_turn_is_written_by_the_short_statement(
