@@ -34,7 +34,8 @@ from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy import attachments
-from corral.local import hints, lookup, say_gateway, say_output
+from corral.cowboy.system_prompt import is_chat_agent
+from corral.local import hints, lookup, say_commands, say_gateway, say_output
 from corral.local.config.last_start import list_last_accounts
 from corral.local.say_output import Output
 from corral.local.servers import wait
@@ -333,12 +334,16 @@ async def _say_in_inbox(
         raise UsageError(f"this deployment has no agent {agent}")
     config = files.read_config(file)
     source = next(iter(config["sources"].values()))
+    runner = source["runner"]
+    is_chat = runner["kind"] == "exec" and is_chat_agent(runner["command"], None)
     credential = directory / "credentials" / topology["identities"][OPERATOR]["credential"]
     socket = directory / topology["redis"]["socket"]
     async with client(socket, OPERATOR, files.read_secret(credential)) as server:
         text = given.text
         approval = b""
         while text is not None:
+            if is_chat or runner["kind"] == "acp":
+                say_commands.refuse_chat_command(text)
             entry = await _add_entry(server, source["stream"], text, approval)
             output.message_id = entry.decode()
             find = partial(_find_reply, server, source["outbox"], entry)

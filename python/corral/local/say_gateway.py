@@ -21,13 +21,17 @@ from corral.bridge.a2a.client import RpcClient
 from corral.bridge.a2a.errors import Fault, Kind
 from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.target import Target
+from corral.bridge.chat.keywords import is_stop
 from corral.bridge.ports import Submission, TaskView
 from corral.core import files
-from corral.core.clock import SystemClock
+from corral.core.chat.commands import CANCEL, AgentKind
+from corral.core.clock import SystemClock, wall_ms
 from corral.core.errors import UnavailableError, UsageError
 from corral.core.ids import new_uuid
+from corral.core.wire import work
 from corral.core.wire.a2a import HELD_OUTCOME, TaskState
-from corral.local import say_output
+from corral.core.wire.chats import Chat
+from corral.local import say_commands, say_output
 from corral.local.say_output import Output
 from corral.local.servers import wait
 from corral.local.stack.bridge import PERSON
@@ -39,6 +43,9 @@ VERSION: Final = Version.V1_0
 RESPONSE_MAX_BYTES: Final = 64 * 1024 * 1024
 HOST_TOKEN_FILE: Final = Path("/var/lib/a2a-gateway-tokens/corral-say")  # modules/gateway makes it
 HOST_STARTING_S: Final = 30.0  # time for a host's gateway to restart
+NOTHING_TO_STOP: Final = (
+    "Nothing that `say` has started is running. Stop a chat's task in its chat."
+)
 
 
 @dataclass(frozen=True)
@@ -46,15 +53,13 @@ class _Entrance:
     """A gateway's socket and agents, and the token of the client `say`."""
 
     socket: str
-    agents: tuple[str, ...]
+    agents: dict[str, dict[str, Any]]
     token_file: Path
 
 
 def _read_entrance(directory: Path) -> _Entrance:
     config = files.read_config(directory / GATEWAY / "gateway.json")
-    return _Entrance(
-        config["socket"], tuple(config["agents"]), directory / GATEWAY / SAY_TOKEN_FILE
-    )
+    return _Entrance(config["socket"], config["agents"], directory / GATEWAY / SAY_TOKEN_FILE)
 
 
 def _read_host_entrance(timeout_s: float) -> _Entrance:
@@ -74,7 +79,7 @@ def _read_host_entrance(timeout_s: float) -> _Entrance:
         wait.until(Path(config["socket"]).exists, min(timeout_s, HOST_STARTING_S), "the gateway")
     except wait.WaitTimeoutError:
         raise UnavailableError("the gateway is not running", hint="see corral doctor") from None
-    return _Entrance(config["socket"], tuple(config["agents"]), HOST_TOKEN_FILE)
+    return _Entrance(config["socket"], config["agents"], HOST_TOKEN_FILE)
 
 
 def _choose_agent(entrance: _Entrance) -> str:
@@ -108,9 +113,8 @@ class _Client:
             return {"finished": True}
         raise UnavailableError(f"the gateway refused the request: {result.code}")
 
-    async def find_question(self) -> TaskView | None:
-        """Return the task whose question an earlier `say` left open."""
-        filters = {"contextId": CONTEXT, "status": "TASK_STATE_INPUT_REQUIRED"}
+    async def find_task(self, state: str) -> TaskView | None:
+        filters = {"contextId": CONTEXT, "status": f"TASK_STATE_{state}"}
         tasks, _ = responses.parse_task_list(await self.call(Request("ListTasks", filters)))
         return responses.parse_task(tasks[0]) if tasks else None
 
@@ -122,12 +126,14 @@ class _Client:
         result = await self.call(requests.build_send(VERSION, sent))
         return str(result["task"]["id"])
 
-    async def wait_for_result(self, task_id: str) -> TaskView:
+    async def wait_for_result(self, task_id: str, *, confirmed: bool = False) -> TaskView:
+        """With `confirmed`, also wait for the end of a cancelled task's turn."""
+
         async def read_result() -> list[TaskView]:
             """Return an empty list until there is a result."""
             view = responses.parse_task(await self.call(requests.build_get(VERSION, task_id)))
             is_open = view.state in (TaskState.SUBMITTED, TaskState.WORKING)
-            if is_open and view.notice != HELD_OUTCOME:
+            if (is_open and view.notice != HELD_OUTCOME) or (confirmed and view.cost_pending):
                 return []
             return [view]
 
@@ -161,8 +167,15 @@ async def converse(
     rpc = RpcClient({agent: target}, SystemClock())
     async with aclosing(_Client(rpc, agent, given.timeout_s)) as client:
         text = given.text
-        question = await client.find_question()
+        kind = entrance.agents[agent].get("kind")
+        question = await client.find_task("INPUT_REQUIRED")  # an earlier `say` left it open
         while text is not None:
+            if kind in (AgentKind.ACP, AgentKind.CHAT):
+                if report := await _obey_stop(client, text, kind, asking=question is not None):
+                    output.outcome = say_output.ACCEPTED
+                    output.add("notice", report, is_final=True)
+                    return
+                say_commands.refuse_chat_command(text)
             output.message_id = await client.send_text(text, question)
             if given.cancel:
                 await client.call(requests.build_cancel(VERSION, output.message_id))
@@ -176,10 +189,49 @@ async def converse(
             text = answer(view.text)
 
 
+async def _obey_stop(client: _Client, text: str, kind: str, *, asking: bool) -> str:
+    """Return what the text has stopped, or nothing if it is an ordinary message."""
+    is_command = say_commands.find_command(text) is CANCEL
+    if not (is_command or is_stop(text, asking=asking)):
+        return ""
+    lines = await _cancel_requests(client)
+    if not lines and kind == AgentKind.ACP:
+        lines = await _end_background_work(client)
+    if not lines and is_command:
+        return NOTHING_TO_STOP
+    return "\n".join(lines)
+
+
+async def _cancel_requests(client: _Client) -> list[str]:
+    """Cancel the waiting ones first, so that none starts in place of the running one."""
+    task_ids = []
+    for state in ("SUBMITTED", "WORKING", "INPUT_REQUIRED"):
+        while task := await client.find_task(state):
+            await client.call(requests.build_cancel(VERSION, task.task_id))
+            task_ids.append(task.task_id)
+    views = [await client.wait_for_result(task_id, confirmed=True) for task_id in task_ids]
+    return [f"{view.state.value.capitalize()}. {view.actions}".strip() for view in views]
+
+
+async def _end_background_work(client: _Client) -> list[str]:
+    query = work.Query(work.Action.STOP, before_ms=wall_ms())
+    chat = Chat(steer=True, conversations=(CONTEXT,))
+    sent = Submission(client.agent, new_uuid(), None, None, query.encode(), PERSON, chat=chat)
+    result = await client.call(requests.build_send(VERSION, sent))
+    entries = work.decode_report(_read_text(await client.wait_for_result(result["task"]["id"])))
+    if entries is None or any(entry.fate is not work.Fate.ENDED for entry in entries):
+        raise UnavailableError("background work may still run", hint="say '!stop' again")
+    return [f"Ended: the {entry.kind} {entry.text}" for entry in entries]
+
+
+def _read_text(view: TaskView) -> str:
+    return view.text or "\n".join(part.text for part in view.artifacts if part.text)
+
+
 def _show_result(view: TaskView, output: Output) -> None:
     is_question = view.state is TaskState.INPUT_REQUIRED
     is_reply = is_question or view.state is TaskState.COMPLETED
-    text = view.text or "\n".join(part.text for part in view.artifacts if part.text)
+    text = _read_text(view)
     if is_reply:
         output.outcome = say_output.ANSWERED
         output.add("reply", text, is_final=not is_question)

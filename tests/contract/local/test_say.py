@@ -2,12 +2,16 @@
 
 import json
 import shutil
+import sys
 
 import pytest
 
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.local.servers.matrix_client import replies_to, shown
+from corral.local.servers.ports import free_port
+from corral.local.servers.wait import until
 from corral.local.stack.topology import passable_base
+from corral.local.testing import acp_scripted
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.bridge.homeserver import ready_to_start
 
@@ -70,5 +74,24 @@ def test_without_matrix_the_formats_and_statuses_are_the_same(reachable):
     shell = Shell(reachable)
     with shell.up("--", "grep", "yes"):
         assert shell.run("say", "--plain", "-", typed="no\nyes\n").stdout == "yes\n"
+        assert say_json(shell, "!stop yes")["text"].strip() == "!stop yes"
         assert say_json(shell, "yes")["outcome"] == "answered"
         assert say_json(shell, "no", status=1)["outcome"] == "exit_nonzero"
+
+
+def test_through_a_gateway_a_stop_ends_questions_turns_and_background_work(reachable):
+    shell = Shell(reachable)
+    agent = ("--acp", "--", sys.executable, acp_scripted.__file__, str(reachable))
+    with shell.up("--agents-only", f"--listen=127.0.0.1:{free_port()}", *agent):
+        assert say_json(shell, "run one two")["outcome"] == "input_required"
+        assert "Matrix chat" in shell.run("say", "!help", status=64).stderr
+        assert say_json(shell, "!stop")["text"] == "Canceled."
+        assert say_json(shell, "run one two", "--answer=stop")["text"] == "Canceled."
+        with shell.start("say", f"sh touch {reachable}/started; sleep 999") as waiting:
+            until((reachable / "started").exists, WAIT_S, "the command")
+            assert "Canceled." in say_json(shell, "! Stop.")["text"]
+            assert waiting.wait(WAIT_S) == 1
+        say_json(shell, "sh setsid sleep 998 >/dev/null 2>&1 & echo started")
+        assert "Ended: the command" in say_json(shell, "!stop")["text"]
+        assert "Nothing" in say_json(shell, "!stop")["text"]
+        assert "!" not in say_json(shell, "history")["text"]

@@ -2,6 +2,7 @@
 
 import json
 import os
+from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
@@ -22,7 +23,8 @@ def host(tmp_path, monkeypatch, blockbuster):
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     file = tmp_path / "settings.json"
     monkeypatch.setattr(programs, "of_host", lambda: {"GATEWAY_CONFIG": str(file)})
-    config = {"socket": str(tmp_path / "socket"), "agents": {"a": {}}, "clients": ["corral-say"]}
+    agents = {"a": {"kind": "acp"}}
+    config = {"socket": str(tmp_path / "socket"), "agents": agents, "clients": ["corral-say"]}
     file.write_text(json.dumps(config))
 
 
@@ -54,6 +56,13 @@ def test_say_reports_a_host_without_a_gateway(monkeypatch):
 def test_say_lists_the_agents_for_a_wrong_name(tmp_path):
     (tmp_path / "socket").touch()
     assert "--agent selects a" in refuse("say --agent b hello")
+
+
+@pytest.mark.parametrize("text", ["!help", "!Status.", "!new task", "!retry"])
+def test_say_sends_no_chat_command_to_a_model(tmp_path, monkeypatch, text):
+    (tmp_path / "socket").touch()
+    monkeypatch.setattr(say_gateway.RpcClient, "call", AsyncMock(side_effect=[{"tasks": []}]))
+    assert "only in a Matrix chat" in refuse(f"say {text}")
 
 
 def test_a_named_directory_is_not_replaced_by_the_host():
