@@ -54,15 +54,7 @@ let
     runner: runner.kind != "acp" && runner.permissions != null
   ) "permissions" "applies only to kind \"acp\"";
 
-  # The modes in which an agent approves tool calls by itself. `corral doctor` warns of them too.
-  unaskedModes = [
-    "agent"
-    "agent-full-access"
-    "auto"
-    "bypassPermissions"
-    "full-access"
-    "yolo"
-  ];
+  findUnaskedMode = import ./modes.nix { inherit lib; };
   modeWarnings = each agents (
     agent: options:
     let
@@ -86,14 +78,10 @@ let
         ++ lib.optionals (runner.permissions != "allow") (
           unanswered "webhooks" "approver" ++ unanswered "schedules" "owner"
         );
-      # In Zed's adapter for Codex, `auto` is the mode that asks.
-      isUnasked =
-        runner: mode: lib.elem mode unaskedModes && !(runner.preset == "codex" && mode == "auto");
       warningsOf =
         runner:
         let
-          modes = [ runner.mode ] ++ lib.optionals (runner.modes != null) runner.modes;
-          mode = lib.findFirst (isUnasked runner) null modes;
+          mode = findUnaskedMode runner;
           warning = "${at "agents.${agent}"}: the mode ${mode} runs commands without asking";
         in
         lib.optionals (runner != null && runner.kind == "acp" && mode != null) (

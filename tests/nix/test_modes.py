@@ -1,7 +1,10 @@
 """The modules warn of a mode in which no person approves the agent's commands."""
 
+import json
+
 from corral.cowboy.vendors.default import Freedom
 from corral.cowboy.vendors.registry import VENDORS
+from corral.local.config.mode_warnings import check_agent
 from tests.nix import hosts
 
 MODES = {
@@ -28,3 +31,23 @@ def test_the_modules_warn_of_the_same_modes_as_the_doctor():
     assert "services.a2a-bridge.schedules.alone" in unattended
     warned = {text.partition(":")[0].removeprefix("services.cowboy.agents.") for text in denied}
     assert warned == {name for name, (*_, freedom) in MODES.items() if freedom >= Freedom.REVIEWED}
+
+
+def test_both_find_the_first_mode_from_the_command_and_its_environment():
+    full_access = {"environment": {"INITIAL_AGENT_MODE": "agent-full-access"}}
+    unasked = {
+        "variable": {"preset": "codex", **full_access},
+        "default": {"command": ["npx", "@agentclientprotocol/claude-agent-acp@1.0"]},
+        "unknown": {"command": ["env", "A=/bin/codex-acp", "wrapper"], "mode": "auto"},
+    }
+    asking = {"replaced": {"mode": "read-only", **full_access}, "zed": {"mode": "auto"}}
+    common = {"kind": "acp", "command": ["/bin/codex-acp"], "permissions": "deny"}
+    agents = {
+        name: {"runner": common | own, "sources": {"a": {}}}
+        for name, own in (unasked | asking).items()
+    }
+    options = json.dumps({"services": {"cowboy": {"enable": True, "agents": agents}}})
+    warnings = str(hosts.one(f"[ (builtins.fromJSON ''{options}'') ]", "config.warnings"))
+    for name, agent in agents.items():
+        findings = list(check_agent(name, agent["runner"], {}, is_exposed=False))
+        assert (f"agents.{name}:" in warnings) == bool(findings) == (name in unasked), name

@@ -13,7 +13,6 @@ from corral.cowboy.vendors.default import (
     HOST_SERVER,
     HOST_TOOL,
     Failure,
-    Freedom,
     HomePath,
     Mark,
     SharedCommand,
@@ -108,13 +107,6 @@ class Claude(Vendor):
     )
     spend_meters = ("monthly_cap",)
     project_files = (".mcp.json", "CLAUDE.local.md")
-    mode_freedom: ClassVar = {
-        "plan": Freedom.READS,
-        "default": Freedom.ASKS,
-        "acceptEdits": Freedom.EDITS,
-        "auto": Freedom.REVIEWED,
-        "bypassPermissions": Freedom.FULL,
-    }
     plan_exits: ClassVar = {
         "exit-plan-default": "default",
         "exit-plan-accept-edits": "acceptEdits",
@@ -156,7 +148,8 @@ class Claude(Vendor):
         if self._is_recent:  # an older adapter would drop CLAUDE_MODEL_CONFIG for these
             options["settings"] = claude_work.SETTINGS
         if _is_behind_proxy(environment):
-            options["settings"] = as_object(options.get("settings")) | _NO_PREFLIGHT
+            settings = as_object(options.get("settings")) or _read_model_settings(environment)
+            options["settings"] = settings | _NO_PREFLIGHT
         if ISOLATED in environment:
             options["allowedTools"] = [f"mcp__{HOST_SERVER}__{HOST_TOOL}"]
         if not has_timers:
@@ -176,9 +169,6 @@ class Claude(Vendor):
 
     def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
         return "Claude Agent process exited" in text
-
-    def find_default_mode(self, environment: Mapping[str, str]) -> str:
-        return "auto"
 
     def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
         is_bash = tool_call.get("name", "Bash") == "Bash"  # older adapters send no name
@@ -293,6 +283,16 @@ class Claude(Vendor):
 def _is_behind_proxy(environment: Mapping[str, str]) -> bool:
     """Whether it is isolated, or has the placeholder of the NixOS modules' `apis`."""
     return ISOLATED in environment or PLACEHOLDER in environment.values()
+
+
+def _read_model_settings(environment: Mapping[str, str]) -> dict[str, Any]:
+    """Return what an older adapter takes from CLAUDE_MODEL_CONFIG only if it gets no settings."""
+    try:
+        config = as_object(json.loads(environment.get("CLAUDE_MODEL_CONFIG", "")))
+    except (ValueError, RecursionError):
+        return {}  # the adapter reports an invalid value
+    keys = ("modelOverrides", "availableModels")
+    return {key: config[key] for key in keys if config.get(key) is not None}
 
 
 def _read_prompt(entry: Mapping[str, Any]) -> str:

@@ -25,7 +25,6 @@ from corral.cowboy.vendors.default import (
     AsyncForm,
     CommandFacts,
     Failure,
-    Freedom,
     HomePath,
     Mark,
     SharedCommand,
@@ -137,14 +136,6 @@ class Codex(Vendor):
         "openai-api-key": ("OPENAI_API_KEY",),
         "codex-api-key": ("CODEX_API_KEY",),
     }
-    mode_freedom: ClassVar = {
-        "read-only": Freedom.READS,
-        "workspace-write": Freedom.ASKS,
-        "auto": Freedom.ASKS,  # the same, in Zed's adapter
-        "agent": Freedom.REVIEWED,
-        "agent-full-access": Freedom.FULL,
-        "full-access": Freedom.FULL,  # likewise
-    }
     program_argument = "app-server"
     wants_subagent_sessions = True
     _has_failed = False
@@ -185,9 +176,6 @@ class Codex(Vendor):
 
     def is_planning(self, options: Mapping[str, str]) -> bool:
         return options.get("collaboration_mode") == "plan"  # after `/plan`
-
-    def find_default_mode(self, environment: Mapping[str, str]) -> str:
-        return environment.get("INITIAL_AGENT_MODE") or "agent"
 
     def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
         match update.get("_meta"):

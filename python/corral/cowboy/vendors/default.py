@@ -1,5 +1,6 @@
 """The interface of a vendor's module. Its defaults fit any agent that follows ACP."""
 
+import json
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,6 +15,8 @@ from corral.cowboy.vendors.work_signs import Sign
 # The MCP server and the tool with which an isolated agent asks for hosts.
 HOST_SERVER = "corral-network"
 HOST_TOOL = "request_hosts"
+# Each vendor's modes, its default one, and a variable that replaces that. NixOS reads it too.
+_MODES = json.loads(Path(__file__).with_name("modes.json").read_bytes())
 
 
 class HomePath(NamedTuple):
@@ -97,7 +100,6 @@ class Vendor:
     login_step = "set its API key, or log in with the agent's own program as its user"
     omits_command_input = False  # it lists slash commands without an `input` that do take one
     plan_exits: ClassVar[Mapping[str, str]] = {}  # the mode after a plan, by the approving option
-    mode_freedom: ClassVar[Mapping[str, Freedom]] = {}
     shared_commands: tuple[SharedCommand, ...] = ()
     reports_resets = True  # its error at a usage limit can say when that ends
     reports_outages = True  # as an error
@@ -148,9 +150,15 @@ class Vendor:
         """Whether a config option other than the mode has it only plan. They are given by id."""
         return False
 
+    @property
+    def mode_freedom(self) -> Mapping[str, Freedom]:
+        levels = _MODES.get(self.keyword, {}).get("freedom", {})
+        return {mode: Freedom[level.upper()] for mode, level in levels.items()}
+
     def find_default_mode(self, environment: Mapping[str, str]) -> str:
         """Return the mode of a new session without the agent's own settings, if it is known."""
-        return ""
+        modes = _MODES.get(self.keyword, {})
+        return environment.get(modes.get("variable", "")) or str(modes.get("default", ""))
 
     # The work that an agent does outside its prompts.
 

@@ -12,7 +12,6 @@ from corral.cowboy.shapes import as_list, as_object, parse_object, read_text
 from corral.cowboy.vendors.default import (
     HOST_SERVER,
     HOST_TOOL,
-    Freedom,
     HomePath,
     Mark,
     SharedCommand,
@@ -41,12 +40,6 @@ class Gemini(Vendor):
     instructions = (".gemini/GEMINI.md", ".gemini/skills", ".agents/skills")
     project_files = (".gemini/policies", ".gemini/settings.json", ".geminiignore")
     key_methods: ClassVar = {"gemini-api-key": ("GEMINI_API_KEY",)}
-    mode_freedom: ClassVar = {
-        "plan": Freedom.READS,
-        "default": Freedom.ASKS,
-        "autoEdit": Freedom.EDITS,
-        "yolo": Freedom.FULL,
-    }
     plan_exits: ClassVar = {"proceed_once": "default"}
     _path = ""  # of the Markdown file that it wrote last
     _markdown = ""

@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Final
 
 from corral.cowboy.providers import BEARER, PROVIDERS, Endpoint
 from corral.cowboy.shapes import as_list, as_object, list_diffs, parse_object
-from corral.cowboy.vendors.default import Freedom, HomePath, Vendor
+from corral.cowboy.vendors.default import HomePath, Vendor
 
 _CONFIG: Final = "OPENCODE_CONFIG_CONTENT"
 _VARIABLE: Final = re.compile(r"\{env:(\w+)\}")
@@ -25,7 +25,6 @@ class Opencode(Vendor):
     notes = (HomePath("XDG_CONFIG_HOME", ".config", "opencode/AGENTS.md"),)
     instructions = (".config/opencode/AGENTS.md", ".config/opencode/skills", ".agents/skills")
     project_files = ("opencode.json", "opencode.jsonc")
-    mode_freedom: ClassVar = {"plan": Freedom.READS, "build": Freedom.ASKS}
     # It would install its plugin library there at each start.
     isolated_files: ClassVar = {".config/opencode/.npmrc": b"offline=true\n"}
 
