@@ -1,5 +1,5 @@
 # What test_readme_host.py adds to the README's host: a certificate in place of ACME, the secrets,
-# and a Codex agent. The test copies the agent's programs and its scripted model to /opt/agents.
+# Codex and Claude. The test copies their programs and their scripted model to /opt/agents.
 { pkgs, ... }:
 let
   certificate = "/var/lib/tls/certificate.pem";
@@ -20,7 +20,24 @@ in
         caFile = certificate;
       };
     };
-    a2a-bridge.settings.alert_after_s = 2;
+    cowboy.agents.tailor = {
+      runner.preset = "claude";
+      runner.environment = {
+        CLAUDE_MODEL_CONFIG = builtins.toJSON { modelOverrides.claude-opus-4-8 = "own-model"; };
+        NODE_EXTRA_CA_CERTS = certificate;
+      };
+      path = [
+        "/opt/agents/claude"
+        "/opt/agents/node"
+      ];
+      egress.allowedHosts = [ "matrix.example.org" ];
+      apis.anthropic = {
+        url = "https://localhost:8099";
+        keyFile = "/etc/passwords/openai";
+        caFile = certificate;
+      };
+    };
+    a2a-bridge.settings.alert_after_s = 20; # longer than the restart of a killed service
     nginx.virtualHosts."matrix.example.org" = {
       enableACME = false;
       sslCertificate = certificate;
@@ -34,6 +51,7 @@ in
       "corral-rotate.service"
       "corral-users.service"
       "corral-api-smith_openai.service"
+      "corral-api-tailor_anthropic.service"
     ];
     before = requiredBy;
     path = [ pkgs.openssl ];

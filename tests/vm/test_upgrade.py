@@ -169,7 +169,7 @@ class Guest:
 
     def query(self, sql):
         psql = "runuser -u postgres -- /usr/local/lib/postgresql/bin/psql"
-        return self.run(f"cd /; {psql} -Atc '{sql}' a2a-bridge")
+        return self.run(f"cd /; {psql} -Atc {shlex.quote(sql)} a2a-bridge")
 
     def wait_for_open_jobs(self, count):
         query = "SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL"

@@ -2,7 +2,7 @@
 
 A connection to its socket sends `AGENT TEXT`. The client writes TEXT into its direct chat with
 AGENT, waits for the same text in capitals, and responds with everything that the agent has posted.
-With `--no-wait AGENT TEXT`, it only writes.
+With `--no-wait AGENT TEXT`, it only writes. With `--read AGENT TEXT`, it only waits for TEXT.
 """
 
 import asyncio
@@ -17,7 +17,6 @@ from corral.local.servers.encrypting_client import EncryptingPerson
 from corral.local.servers.matrix_client import Person, shown, unless_down
 
 TIMEOUT_S = 300
-NO_WAIT = "--no-wait "
 
 
 class Phone(EncryptingPerson):
@@ -25,10 +24,14 @@ class Phone(EncryptingPerson):
         super().__init__(person)
         self.devices = {}
 
-    async def write(self, agent, text):
+    async def find_chat(self, agent):
         ghost = f"@{agent}:{self.user_id.partition(':')[2]}"
         direct = await self.call("GET", f"/user/{quote(self.user_id)}/account_data/m.direct")
         (room_id,) = direct[ghost]
+        return ghost, room_id
+
+    async def write(self, agent, text):
+        ghost, room_id = await self.find_chat(agent)
         await self.state(room_id, "m.room.encryption")
         self.encrypted_rooms.add(room_id)
         # Like a real client, it starts a new session only when the other side's devices change.
@@ -43,15 +46,19 @@ class Phone(EncryptingPerson):
         return ghost, room_id
 
     async def ask(self, agent, text):
-        ghost, room_id = await self.write(agent, text)
+        await self.write(agent, text)
+        return await self.wait_for_post(agent, text.upper())
+
+    async def wait_for_post(self, agent, text):
+        ghost, room_id = await self.find_chat(agent)
 
         async def replies():
             await self.sync()
             events = [event for event in await self.history(room_id) if event["sender"] == ghost]
             texts = [shown(event) or event["type"] for event in events if event["content"]]
-            return texts if text.upper() in texts else None
+            return texts if text in texts else None
 
-        return await wait.until_async(lambda: unless_down(replies()), TIMEOUT_S, text.upper())
+        return await wait.until_async(lambda: unless_down(replies()), TIMEOUT_S, text)
 
 
 def run(user_id, password, socket):
@@ -68,8 +75,11 @@ async def _serve(user_id, password, socket):
     async def respond(reader, writer):
         try:
             line = (await reader.readline()).decode().strip()
-            act = phone.write if line.startswith(NO_WAIT) else phone.ask
-            agent, text = line.removeprefix(NO_WAIT).split(" ", 1)
+            act = phone.ask
+            if line.startswith("--"):
+                flag, line = line.split(" ", 1)
+                act = {"--no-wait": phone.write, "--read": phone.wait_for_post}[flag]
+            agent, text = line.split(" ", 1)
             writer.write(json.dumps(await act(agent, text)).encode())
         finally:
             writer.close()
