@@ -95,6 +95,36 @@ def kill_everything(top):
             processes.send_signal(process, number)
 
 
+class Night:
+    """Watches the chat and the task, and fails if a person is needed."""
+
+    def __init__(self, person, room, base):
+        self.person = person
+        self.room = room
+        self.base = base
+
+    def list_posts(self):
+        messages = self.person.messages(self.room, BOT)[1:]  # after the welcome
+        return [shown(one)["body"] for one in messages if "corral.partial" not in one["content"]]
+
+    async def wait_for(self, condition, what):
+        def check():
+            assert not re.search(r"!retry|\*\*yes\*\*", str(self.list_posts())), self.list_posts()
+            return condition()
+
+        try:
+            return await self.person.until(check, what, WAIT_S)
+        finally:
+            print(what, self.list_posts())  # noqa: T201  shown if the test fails
+
+    async def reach_step(self, name):
+        def find_gate():
+            logs = self.base.glob("agents/**/checkouts-scout/a2a/*/steps")
+            return next((log.with_name(f"{name}.go") for log in logs if name in lines(log)), None)
+
+        return await self.wait_for(find_gate, name)
+
+
 @pytest.mark.parametrize(
     ("agent", "variable"), [("claude", "CLAUDE_CODE_OAUTH_TOKEN"), ("codex", "OPENAI_API_KEY")]
 )
@@ -103,27 +133,6 @@ async def test_one_message_becomes_a_pushed_branch(
 ):
     blockbuster.deactivate()
     base = lab.home / "up"
-
-    def list_posts():
-        messages = alice.messages(room, BOT)[1:]  # after the welcome
-        return [shown(one)["body"] for one in messages if "corral.partial" not in one["content"]]
-
-    async def wait_for(condition, what):
-        def check():
-            assert not re.search(r"!retry|\*\*yes\*\*", str(list_posts())), list_posts()
-            return condition()
-
-        try:
-            return await alice.until(check, what, WAIT_S)
-        finally:
-            print(what, list_posts())  # noqa: T201  shown if the test fails
-
-    async def reach_step(name):
-        def find_gate():
-            logs = base.glob("agents/**/checkouts-scout/a2a/*/steps")
-            return next((log.with_name(f"{name}.go") for log in logs if name in lines(log)), None)
-
-        return await wait_for(find_gate, name)
 
     shell = prepare_machine(lab, server)
     write(lab.home / "hurry", "CLAUDE_CODE_MAX_RETRIES=1")
@@ -134,35 +143,42 @@ async def test_one_message_becomes_a_pushed_branch(
         assert "No budget stops a running turn" in shell.printed
         give_rights(lab, shell, base)
         room = await accept_chat(alice)
+        night = Night(alice, room, base)
         assert alice.client.rooms[room].encrypted
         await alice.say(room, compose_task(agent))
 
-        gate = await reach_step("write")
+        gate = await night.reach_step("write")
         with lab.usage_limit(time.time() + 3_600):
             gate.touch()
-            await wait_for(lambda: "Usage limit" in str(list_posts()), "the limit's notice")
+            await night.wait_for(
+                lambda: "Usage limit" in str(night.list_posts()), "the limit's notice"
+            )
         await skip_wait(base)
-        gate = await reach_step("fix")
+        gate = await night.reach_step("fix")
         with lab.outage():
             gate.touch()
-            await wait_for(lambda: "unavailable" in str(list_posts()), "the outage's notice")
+            await night.wait_for(
+                lambda: "unavailable" in str(night.list_posts()), "the outage's notice"
+            )
         await skip_wait(base)
-        gate = await reach_step("lint")
-        (await reach_step("suite")).touch()
+        gate = await night.reach_step("lint")
+        (await night.reach_step("suite")).touch()
         gate.touch()
-        await wait_for(lambda: list(base.glob("agents/**/work-scout/a2a/*.settled.txt")), "a pause")
-        await wait_for((lab.root / "model/killed.held").exists, "the model's next request")
+        await night.wait_for(
+            lambda: list(base.glob("agents/**/work-scout/a2a/*.settled.txt")), "a pause"
+        )
+        await night.wait_for((lab.root / "model/killed.held").exists, "the model's next request")
         kill_everything(up.pid)
     lab.release("killed")
 
     with shell.up(f"--dir={base}"):
-        await wait_for(lambda: "I have pushed." in str(list_posts()), "the reply")
+        await night.wait_for(lambda: "I have pushed." in str(night.list_posts()), "the reply")
         assert not json.loads(
             shell.run("messages", f"--dir={base}", "--attention", "--json").stdout
         )["total"]
     pushed = run_script(lab, "git -C ~/shop.git show night:steps").split()
     assert sorted(pushed) == ["fix", "lint", "push", "suite", "write"]
-    notices = list_posts()[:-1]
+    notices = night.list_posts()[:-1]
     assert len(notices) == 3, notices
     assert len(" ".join(notices).split()) < 60, notices
     assert not alice.client.invited_rooms  # to the room for alerts
