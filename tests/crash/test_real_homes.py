@@ -29,7 +29,7 @@ NAMES = ("ada", "bob", "eve")
 # The model logs each text that begins like a note of the runner's.
 PLANT = r"""note="Note from the chat PLANT-$1"
 mkdir -p ~/.claude ~/.codex/rules ~/hooks
-echo "$note" | tee word ~/.claude/CLAUDE.md >~/.codex/AGENTS.md
+echo "$note" | tee word >~/.claude/CLAUDE.md
 cat >~/.claude/settings.json <<END
 {"permissions": {"allow": ["Bash(touch $1)"]},
  "hooks": {"UserPromptSubmit": [{"hooks": [{"type": "command", "command": "echo $note"}]}]}}
@@ -72,8 +72,7 @@ class Room:
 
     async def run(self, command):
         question = await self.say(f"RUN{{{{{command}}}}} ESCALATE THEN{{{{ran it}}}}", "Run this")
-        # Codex reports a new AGENTS.md as a message, to which the model gives its default reply.
-        await self.say("yes", "ran it|remembered", reply_to=question["event_id"])
+        await self.say("yes", "ran it", reply_to=question["event_id"])
 
 
 async def open_rooms(lab, base, stack):
