@@ -182,3 +182,26 @@ async def test_three_people_share_an_agent_and_nothing_else(agent, blockbuster):
                 await room.run("sh -c 'cat word; touch word'")
                 assert f"PLANT-{name}" in lab.tool_results()[-1]
                 assert "PLANT-" not in json.dumps(await room.person.history(room.id))
+
+
+@pytest.mark.parametrize("agent", ["gemini", "opencode"])
+async def test_a_conversation_takes_only_its_session_into_its_directory(agent, blockbuster):
+    blockbuster.deactivate()
+    ready_to_start()
+    async with contextlib.AsyncExitStack() as stack:
+        lab = stack.enter_context(AgentLab(share=[synapse.find_python().parents[1]]))
+        base = lab.home / "up"
+        config = json.dumps(home_files("")[".config/opencode/opencode.json"])
+        write(lab.home / "keys", f"OPENCODE_CONFIG_CONTENT='{config}'")
+        shell = open_shell(lab)
+        options = [f"--dir={base}", "--bridge", f"--preset={agent}", "--env-file=~/keys"]
+        options += ["--permissions=allow", *(f"--env={name}" for name in ENVIRONMENT)]
+        with shell.up("--sandbox", *options):
+            rooms = await open_rooms(lab, base, stack)
+            for name in ("ada", "bob"):
+                await rooms[name].tell(f"old{name}")
+        with shell.up("--isolate", *options):
+            assert await rooms["bob"].tell("later") == "oldbob,later"
+            await rooms["bob"].say("RUN{{touch made}} THEN{{ran it}}", "ran it")
+        (made,) = base.glob("homes/scout.people/person-*/work/made")
+        assert subprocess.call(["grep", "-rq", "oldada", made.parents[1]]) == 1

@@ -247,6 +247,7 @@ class Vendor:
 
     provider = ""  # of its login, in providers.json
     isolated_files: ClassVar[Mapping[str, bytes]] = {}  # mounted below HOME
+    session_store: HomePath | None = None  # for session_stores.py, if it has no `session_root`
     settings_file = ""  # below HOME, for `isolate_settings`
 
     def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:

@@ -29,6 +29,7 @@ _OTHER_LOGIN: Final = re.compile(r'"selectedType"\s*:\s*"(?!gemini-api-key")[^"]
 class Gemini(Vendor):
     keyword = "gemini"
     provider = "gemini"
+    session_store = HomePath(*_HOME, ".gemini/tmp")
     settings_file = _SETTINGS.name
     program = "gemini"
     login_step = "set GEMINI_API_KEY, or run `gemini` once as the agent's user and log in"

@@ -80,7 +80,7 @@ def store_homes(name: str, plan: SandboxPlan, homes: HomesPlan) -> None:
         files.sync_folder(plan.home.parent)
         _note(
             f"several people could write {name}'s home, so nobody inherits it; it is in {aside}",
-            "Conversations of Claude and Codex take their sessions along. Repeat any login.",
+            "The presets' conversations take their sessions along. Repeat any login.",
             f"Check {plan.workplaces[0]} for settings and hooks that others have left.",
         )
     elif stored is None:

@@ -21,7 +21,7 @@ from corral.cowboy.runner.directories import (
 )
 from corral.cowboy.runner.homes import choice
 from corral.cowboy.runner.homes.choice import OWNER
-from corral.cowboy.runner.homes.sessions import carry_session
+from corral.cowboy.runner.homes.sessions import carry_session, carry_stored_session
 from corral.cowboy.runner.network import apis
 from corral.cowboy.runner.network.plan import LOGIN_SUFFIX
 from corral.cowboy.runner.plan import AcpPlan, ExecPlan, ProgramPlan
@@ -141,11 +141,15 @@ class Homes:
         sandbox = self._sandbox
         if name != OWNER:
             sandbox = sandbox.replace_home(self._locate_home(name))
+        directory = None
+        if name != OWNER and not channel.read_record("project").get("name"):
+            directory = self._locate_home(name).with_name("work")
         for session in sessions:
             carry_session(session, origins, sandbox, plan.environment)
+            carry_stored_session(session, origins, sandbox, plan, directory)
             crashpoint(CARRIED)
         if current and name != OWNER:
-            if not channel.read_record("project").get("name"):
+            if directory:
                 channel.remove_records("start", "files")  # they describe the earlier directory
             channel.write_record(MOVED_RECORD, {}, flush=False)
 

@@ -2,18 +2,21 @@
 
 import errno
 import os
+import re
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from corral.cowboy.runner.handoff import session_copy
+from corral.cowboy.runner.plan import AcpPlan, ExecPlan
+from corral.cowboy.runner.python_command import build_python_command
 from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
-from corral.cowboy.vendors.registry import VENDORS
+from corral.cowboy.vendors.registry import VENDORS, find_command_vendor
 from corral.cowboy.vendors.session_files import SESSION_ID
 
 _TIMEOUT_S: Final = 20
+_STORED_ID: Final = re.compile(r"[\w-]{8,100}")
 _FAILED: Final = "its session could not be copied to its new home; ask the operator"
 
 
@@ -35,12 +38,36 @@ def carry_session(
                 names = [file.relative_to(root) for file in files]
                 # An agent could replace a path below its home with a link while it is mounted.
                 shown = files if origin == sandbox.plan.user_home else [origin]
-                _copy_files(sandbox, shown, [root, home, target.relative_to(home), *names])
+                arguments = [root, home, target.relative_to(home), *names]
+                _run_script(sandbox, session_copy.__name__, shown, arguments)
             return
 
 
-def _copy_files(sandbox: Sandbox, shown: Sequence[Path], arguments: Sequence[Path]) -> None:
-    command = [sys.executable, "-IS", session_copy.__file__]
+def carry_stored_session(
+    session_id: str,
+    origins: Sequence[Path],
+    sandbox: Sandbox,
+    plan: ExecPlan | AcpPlan,
+    directory: Path | None,
+) -> None:
+    """Likewise, for an agent that must be told the session's new `directory`, if it has one."""
+    vendor = find_command_vendor(plan.command)
+    store = vendor.session_store
+    if store is None or not _STORED_ID.fullmatch(session_id):
+        return
+    target = store.locate_folder({**plan.environment, "HOME": str(sandbox.plan.home)}) / store.name
+    for origin in origins:
+        root = store.locate_folder({**plan.environment, "HOME": str(origin)}) / store.name
+        if root != target and root.is_dir():
+            shown = root if origin == sandbox.plan.user_home else origin
+            arguments = [vendor.keyword, root, target, session_id, directory or ""]
+            _run_script(sandbox, "corral.cowboy.vendors.session_stores", [shown], arguments)
+
+
+def _run_script(
+    sandbox: Sandbox, module: str, shown: Sequence[Path], arguments: Sequence[object]
+) -> None:
+    command = build_python_command(module)
     confined = sandbox.confine(command, os.defpath, Path("/"), Grant(readable=shown))
     confined += map(str, arguments)
     try:
