@@ -203,5 +203,6 @@ async def test_a_conversation_takes_only_its_session_into_its_directory(agent, b
         with shell.up("--isolate", *options):
             assert await rooms["bob"].tell("later") == "oldbob,later"
             await rooms["bob"].say("RUN{{touch made}} THEN{{ran it}}", "ran it")
-        (made,) = base.glob("homes/scout.people/person-*/work/made")
+        (made,) = base.glob("homes/scout.people/person-*/*/made")
+        assert made.parent.name == "work"
         assert subprocess.call(["grep", "-rq", "oldada", made.parents[1]]) == 1
