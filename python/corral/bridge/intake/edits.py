@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge.chat import keywords
-from corral.bridge.chat.room_text import find_command
+from corral.bridge.chat.room_text import read_room_text
 from corral.bridge.domain import RATE_LIMITS
 from corral.bridge.incoming import (
     Cancel,
@@ -98,7 +98,7 @@ async def _list_commands(
 
 
 def _is_bridge_command(text: str) -> bool:
-    command = find_command(text)
+    command = read_room_text(text).leading_command
     return command is not None and command.handler is Handler.BRIDGE
 
 
@@ -125,7 +125,7 @@ async def _replace_schedules(
     renewed: dict[str, Mention] = {}
     refusals: list[Classified] = []
     text = mentions.find(message.content, message.body, batch.ghosts).text
-    if find_command(text) in (*schedule_commands.COMMANDS, commands.RETRY):
+    if read_room_text(text).leading_command in (*schedule_commands.COMMANDS, commands.RETRY):
         for item in await _resolve_version(batch, edited, message):
             if isinstance(item, RoomNotice) and item.command:
                 renewed[item.ghost] = item.command

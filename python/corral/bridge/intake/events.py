@@ -255,7 +255,7 @@ def _classify_message(message: Message, users: Users) -> list[Classified]:
     if not _has_written_text(content) and not as_dict(content, "m.mentions").get("user_ids"):
         return [Ignored(message.event_id, "not_text", message.position)]
     target = message.reply_to or message.thread_root
-    if keywords.is_cancel_command(mentioned.text) and target:
+    if target and keywords.is_cancel_command(mentioned.text):
         return [Cancel(message.event_id, message.room_id, message.sender, target, message.position)]
     if mentioned.users:
         return [message.to(users.ghosts.by_user[user], mentioned.text) for user in mentioned.users]

@@ -47,6 +47,10 @@ class Facts:
     root_author: str = ""  # likewise, of the thread's root
     # It has no mention, and somebody else may have written since its sender was asked a question.
     is_contested: bool = False
+    typed: RoomText = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.typed = read_room_text(self.text)
 
     @property
     def open_requests(self) -> list[Link]:
@@ -81,7 +85,7 @@ class Batch:
         """`text` is without the mention. `mentioned` is the agent that it named, if any."""
         local = message.sender.partition(":")[2] == self.ghosts.server_name
         facts = Facts(event, message, text, mentioned, local, age_s(event, local=local))
-        typed = read_room_text(text)
+        typed = facts.typed
         is_command = typed.command is not None or typed.is_urgent
         is_unmentioned = mentioned is None
         if is_unmentioned or is_command or message.reply_to or facts.names_agent_in_sentence:

@@ -6,7 +6,6 @@ An edit is interpreted as its new text would be; `edits` then relates that to th
 from dataclasses import dataclass
 
 from corral.bridge.chat import approvals, keywords
-from corral.bridge.chat.room_text import read_room_text
 from corral.bridge.intake import quotes
 from corral.bridge.intake.facts import Facts
 from corral.bridge.intake.recipients import Recipient, Via
@@ -54,7 +53,7 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     """A choice, stop or interruption of an open request takes precedence over other readings."""
     if recipient.via is Via.FILE:
         return Request(facts.text, may_answer=False)
-    typed = read_room_text(facts.text)
+    typed = facts.typed
     text = typed.text
     is_new = typed.starts_conversation
     is_now = typed.is_urgent
@@ -83,7 +82,7 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
 
 def _names_option(facts: Facts, recipient: Recipient, text: str) -> bool:
     """An option that is called "Stop" is chosen like any other."""
-    if keywords.is_cancel_command(text):
+    if facts.typed.command is commands.CANCEL:
         return False
     asking = [link for link in facts.open_requests if link.asking and link.ghost == recipient.ghost]
     return any(approvals.names_choice(text, link.choices) for link in asking)
@@ -114,7 +113,7 @@ def choose_request(facts: Facts, recipient: Recipient) -> Link | None:
 
 
 def _is_stop(facts: Facts, recipient: Recipient, text: str, target: Link) -> bool:
-    if keywords.is_cancel_command(text):
+    if facts.typed.command is commands.CANCEL:
         return True
     # The word may be meant for somebody else who has written since the question.
     if recipient.via is Via.QUESTION and facts.is_contested:

@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.chat import keywords, stop_phrases
-from corral.bridge.chat.room_text import is_only_command, read_room_text
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     ANSWERED_BY,
@@ -46,6 +45,7 @@ from corral.bridge.intake.recipients import Recipient, Via
 from corral.bridge.ledger.schedules import commands as schedule_commands
 from corral.bridge.ledger.schedules.commands import is_creation
 from corral.core.chat import commands
+from corral.core.chat.grammar import parse_message
 from corral.core.chat.spelling import correct_spelling
 
 _OUTDATED: Final = (Reason.MESSAGE_TOO_OLD, Reason.MAY_HAVE_RUN)
@@ -154,7 +154,7 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
 
 async def _resolve_new(batch: Batch, facts: Facts, recipient: Recipient) -> list[RoomNotice]:
     """Return the notice of a `!new` before a stop. It has its own id, as the stop may get one."""
-    if not read_room_text(facts.text).starts_conversation:
+    if not facts.typed.starts_conversation:
         return []
     intent = Command(commands.NEW.spellings[0], commands.NEW)
     request = await _compose_within_limits(batch, facts, recipient, intent)
@@ -202,7 +202,7 @@ def _was_answered(facts: Facts, ghost: str, intent: object) -> bool:
 def _refuse(batch: Batch, request: Mention, reason: Reason | None) -> Classified:
     """The policy limits the notices that a refused sender gets."""
     request.may_answer = False
-    request.is_command = is_only_command(request.text)
+    request.is_command = parse_message(request.text).is_only_command()
     if reason in _OUTDATED:
         return Refusal(request, reason)
     verdict = batch.policy.judge_mention(request, batch.now_s)

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from corral.bridge.chat import keywords
-from corral.bridge.chat.room_text import is_only_command
 from corral.bridge.context_keys import ContextKey
 from corral.bridge.incoming import UNTRUSTED, Mention
 from corral.bridge.intake import answers, history, mentions, quotes, thread_gaps, visibility
@@ -17,7 +16,7 @@ from corral.bridge.ledger.conversations import Link
 from corral.bridge.limits import PROMPT_DEFAULT_BYTES, PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
 from corral.bridge.matrix.messages import OUR_ID, SEPARATE, is_question
-from corral.core.chat.grammar import Kind
+from corral.core.chat.grammar import Kind, parse_message
 
 
 class PromptBuilder:
@@ -124,6 +123,8 @@ def build_request(
     """Build the request from its own message."""
     message = facts.message
     request = message.to(recipient.ghost, intent.text)
+    if not facts.typed.is_for_bridge:  # then the agent reads the text as the bridge does
+        request.last_parse = (facts.typed.text, facts.typed.parsed)
     request.age_s = facts.age_s
     request.attachments = quotes.extract_attachments(message.content)
     request.context_key = recipient.context_key
@@ -149,7 +150,8 @@ def build_request(
         request.answer_only = intent.steers and keywords.is_decision(intent.text)
 
     request.separate = bool(message.content.get(SEPARATE))
-    request.is_command = is_only_command(intent.text, has_files=bool(request.attachments))
+    parsed = facts.typed.parsed if intent.text == facts.typed.text else parse_message(intent.text)
+    request.is_command = parsed.is_only_command(has_files=bool(request.attachments))
     request.untrusted = facts.event.get(UNTRUSTED)
     request.needs_mention = facts.is_contested
     # If only a question led to this agent, a possible answer must not become a new request.

@@ -19,7 +19,6 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from corral.bridge.chat import keywords
-from corral.bridge.chat.room_text import find_command
 from corral.bridge.intake import mentions, quotes
 from corral.bridge.intake.facts import Facts, find_direct_partner
 from corral.bridge.intake.mentions import Ghosts
@@ -76,7 +75,7 @@ def find_recipients(facts: Facts, ghosts: Ghosts, rules: RoomRules) -> list[Reci
 
 def aim_correction(facts: Facts, recipient: Recipient) -> Recipient:
     """Outside threads, `!now` means the conversation of its sender's only running request."""
-    if facts.message.thread_root or find_command(facts.text) is not commands.NOW:
+    if facts.message.thread_root or facts.typed.leading_command is not commands.NOW:
         return recipient
     started = [link for link in facts.open_requests if link.waiting_s is None]
     if recipient.via is not Via.COMMAND:
@@ -131,7 +130,7 @@ def _find_command_agents(facts: Facts) -> list[Recipient]:
     An agent's own command goes to it only if it is the only usable one, and the command's main
     spelling starts with `!`.
     """
-    command = find_command(facts.text)
+    command = facts.typed.leading_command
     usable = facts.usable
     if command is None:
         return []

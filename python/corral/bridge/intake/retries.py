@@ -53,7 +53,7 @@ async def read_messages(batch: Batch, command: Mention, job: Any, asked_ms: int)
         typed = read_room_text(text)
         if typed.is_for_bridge or keywords.is_stop(typed.text):
             return []  # it was edited into a command
-        if await unclear_messages.explain_misplaced_command(batch, text, asker.ghost):
+        if await unclear_messages.explain_misplaced_command(batch, typed, asker.ghost):
             return []
         facts = await batch.gather_facts(current, message, typed.text, asker.ghost)
         messages.append(replace(facts, age_s=0.0))  # only the command can be too old

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from corral.bridge.chat.room_text import find_misplaced_command, read_room_text
+from corral.bridge.chat.room_text import RoomText, find_misplaced_command
 from corral.bridge.intake import message_types
 from corral.bridge.intake.facts import Batch, Facts
 from corral.core.chat.commands import AgentKind, Command
@@ -18,20 +18,19 @@ async def explain_message(batch: Batch, facts: Facts, ghost: str) -> str | None:
     """Return the hint's Markdown, or None if the message can run."""
     if not facts.text and message_types.is_extension(facts.message.content):
         return _UNREADABLE
-    return await explain_misplaced_command(batch, facts.text, ghost)
+    return await explain_misplaced_command(batch, facts.typed, ghost)
 
 
-async def explain_misplaced_command(batch: Batch, text: str, ghost: str) -> str | None:
+async def explain_misplaced_command(batch: Batch, typed: RoomText, ghost: str) -> str | None:
     """Return the hint for a message in which one of the bridge's commands would not count."""
-    command = await _find_misplaced(batch, text, ghost)
+    command = await _find_misplaced(batch, typed, ghost)
     return _MISPLACED.format(command.spellings[0]) if command else None
 
 
-async def _find_misplaced(batch: Batch, text: str, ghost: str) -> Command | None:
-    typed = read_room_text(text)
+async def _find_misplaced(batch: Batch, typed: RoomText, ghost: str) -> Command | None:
     if typed.is_for_bridge and typed.has_prefix:
         return typed.command
-    command = find_misplaced_command(text) or find_misplaced_command(typed.text)
+    command = find_misplaced_command(typed)
     if command is None:
         return None
     # A script has none of the runner's commands, so all of the message is its text.

@@ -195,7 +195,7 @@ async def _write_details(connection: Connection, job: NewJob) -> None:
     # A refused retry is only a command, so it does not hide the failure.
     is_command = request.is_command or bool(request.retry_of and job.reason)
     if is_command or request.separate:
-        flags = (is_command, request.separate, kinds.only_shows(request.text))
+        flags = (is_command, request.separate, kinds.only_shows(request.parsed))
         await connection.execute(SQL["mark_standalone"], job.job_id, *flags)
     if request.retry_of and job.reason is None:
         await claim_retry(connection, job.job_id, request)
@@ -261,7 +261,7 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
         request.summary.kind.value,
         request.summary.names,
         request.separate,
-        kinds.only_shows(request.text),
+        kinds.only_shows(request.parsed),
     )
     if is_applied or await automatic_retries.accept_edit(connection, request):
         plan.edited.append((job_id, edit.event_id))

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from corral.bridge.connection import Connection
 from corral.core.chat.commands import CLEAR
-from corral.core.chat.grammar import Kind, Summary, parse_message, summarise_prompt
+from corral.core.chat.grammar import Kind, Parsed, Summary, summarise_prompt
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/kinds.sql")
@@ -18,9 +18,8 @@ def read_summary(row: Mapping[str, Any]) -> Summary:
     return Summary(Kind(row["kind"]), tuple(row["commands"]))
 
 
-def only_shows(text: str) -> bool:
+def only_shows(parsed: Parsed) -> bool:
     """Whether a message has only commands that choose nothing, such as `!projects` or `!mode`."""
-    parsed = parse_message(text, is_for_agent=True)
     chooses = any(call.argument or call.command is CLEAR for call in parsed.calls)
     return not chooses and not parsed.request
 

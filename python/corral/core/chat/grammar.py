@@ -98,11 +98,14 @@ class Parsed(NamedTuple):
     def summarise(self, *, has_files: bool = False) -> Summary:
         """Files are a request too, except after a command that cannot pass them on."""
         if not self.calls:
-            return Summary(Kind.PREFIXED if is_slash_command(self.request) else Kind.REQUEST)
+            return Summary(Kind.PREFIXED) if is_slash_command(self.request) else _PLAIN_REQUEST
         last = self.calls[-1].command
         passes_files = has_files and last.takes_request and not last.is_setting
         kind = Kind.PREFIXED if self.request or passes_files else Kind.COMMAND
         return Summary(kind, tuple(dict.fromkeys(call.command.name for call in self.calls)))
+
+    def is_only_command(self, *, has_files: bool = False) -> bool:
+        return bool(self.calls) and self.summarise(has_files=has_files).kind is Kind.COMMAND
 
 
 def parse_message(text: str, *, is_for_agent: bool = False) -> Parsed:

@@ -33,7 +33,8 @@ def correct_spelling(text: str) -> str:
     keeps_full_stop = has_prose and len(rest) > 1
     if not keeps_full_stop:
         rest = _remove_full_stop(rest)
-    return name + rest if _is_whole_command(name + rest) else text
+    corrected = name + rest
+    return corrected if corrected != text and _is_whole_command(corrected) else text
 
 
 def parse_prompt(prompt: str) -> Parsed:

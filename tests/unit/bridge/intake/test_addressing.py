@@ -1,7 +1,7 @@
 """Addressing with a stub homeserver: edits, and rooms that must not block intake."""
 
 import json
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -11,6 +11,7 @@ from corral.bridge.intake.addressing import Addressing
 from corral.bridge.limits import Policy, Rate, RoomRules
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Unreachable
+from corral.core.chat import grammar
 from corral.core.errors import UnavailableError
 from tests.unit.bridge.sample_events import ALICE, USERS, event, reply, text
 
@@ -44,6 +45,16 @@ async def test_many_unreadable_events_cost_as_much_as_one(client, resolve, failu
     client.event.side_effect = None
     [recovered] = await resolve(received[0])
     assert recovered.quote.endswith("> a")
+
+
+async def test_a_prefixed_message_is_parsed_once(resolve, monkeypatch):
+    parses = Mock(wraps=grammar.Parsed)
+    monkeypatch.setattr(grammar, "Parsed", parses)
+    _, request = await resolve(event(text("@scout !new !project shop fix it")))
+    assert request.summary == (grammar.Kind.PREFIXED, ("project",))
+    assert parses.call_count == 1
+    request.text = "fix it"
+    assert request.summary == grammar.Summary()
 
 
 async def test_a_deeply_nested_file_can_be_stored(resolve):
