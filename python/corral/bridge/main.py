@@ -25,6 +25,7 @@ from corral.core.cli import (
     log_level_option,
 )
 from corral.core.diagnosis.queries import add_query_commands
+from corral.core.imports import hide_ca_bundle
 
 if TYPE_CHECKING:
     from corral.bridge.settings import BridgeSettings
@@ -78,7 +79,8 @@ def run(log_level: str, database_timeout: float | None = None) -> None:
     from corral.core import logs
 
     logs.configure("bridge", level=log_level)
-    from corral.bridge.service import Bridge
+    with hide_ca_bundle():
+        from corral.bridge.service import Bridge
 
     asyncio.run(Bridge(_load_settings(), database_timeout_s=database_timeout).run())
 

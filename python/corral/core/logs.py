@@ -11,29 +11,15 @@ import logging
 import os
 import sys
 import traceback
-from collections.abc import Iterator, Mapping, MutableMapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, MutableMapping, Sequence
 from json import JSONEncoder
 from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import CorralError
+from corral.core.imports import hide_module
 
-
-@contextmanager
-def _without_rich() -> Iterator[None]:
-    """Hide rich from structlog. It is never used, and importing it takes a fifth of startup."""
-    hidden = "rich" not in sys.modules
-    if hidden:
-        sys.modules["rich"] = None  # type: ignore[assignment]
-    try:
-        yield
-    finally:
-        if hidden:
-            del sys.modules["rich"]
-
-
-with _without_rich():
+with hide_module("rich"):  # it is never used, and importing it takes a fifth of start-up
     import structlog
     from structlog.typing import FilteringBoundLogger, Processor
 

@@ -7,7 +7,6 @@ Each command imports its dependencies when it runs, so that the services start f
 loads no Redis client.
 """
 
-import asyncio
 import os
 import sys
 from pathlib import Path
@@ -19,6 +18,7 @@ from corral import __version__
 from corral.core.cli import defer_garbage_collection, log_level_option
 from corral.core.diagnosis.queries import add_query_commands
 from corral.core.errors import UsageError
+from corral.core.imports import hide_module
 from corral.cowboy.cli.clones import clones
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
@@ -75,6 +75,9 @@ def run(agent: str, log_level: str) -> None:
     Example:
       cowboy run scout
     """
+    defer_garbage_collection()
+    import asyncio
+
     from corral.core import logs
 
     logs.configure("cowboy", level=log_level)
@@ -141,7 +144,8 @@ def runner(
     Example:
       cowboy runner scout
     """
-    from corral.core import logs
+    with hide_module("ssl"):  # from asyncio: the runner opens no TLS connection
+        from corral.core import logs
 
     logs.configure("cowboy-runner", level=log_level)
     from corral.cowboy.runner import main as service
@@ -211,6 +215,8 @@ def send(
     """
     if message_id == "":
         raise UsageError("--message-id is empty", hint="leave it out, or give an id")
+    import asyncio
+
     from corral.core.ids import new_uuid
     from corral.cowboy.streams import admin
     from corral.cowboy.streams.admin_access import operator_endpoint

@@ -12,6 +12,7 @@ from corral.core.notify import Notifier
 from corral.core.redis.connection import ClusterError
 from corral.core.system import sockets
 from corral.core.system.allocator import release_large_blocks
+from corral.core.system.garbage import limit_collections
 from corral.gateway import network, tokens
 from corral.gateway.metrics import GatewayMetrics
 from corral.gateway.relay import Relay
@@ -19,6 +20,7 @@ from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.settings import GatewaySettings
 
+GC_AFTER_OBJECTS = 700
 SWEEP_EVERY_S = 5.0
 METRICS_EVERY_S = 5.0
 METRICS_FILE = "gateway.prom"
@@ -94,6 +96,7 @@ class Daemon:
                     parts.append(self._write_metrics())
                 tasks = [group.create_task(part) for part in parts]
                 status = f"{len(settings.agents)} agents, {len(self._clients)} clients"
+                limit_collections(GC_AFTER_OBJECTS)
                 self._notifier.ready(status)
                 _log.info("serving", socket=str(settings.socket), agents=len(settings.agents))
                 await stop.wait()

@@ -19,6 +19,7 @@ from corral.core.cli import (
     log_level_option,
 )
 from corral.core.diagnosis.queries import add_query_commands
+from corral.core.imports import hide_ca_bundle
 
 if TYPE_CHECKING:
     from corral.core.diagnosis.listing import Query
@@ -48,11 +49,13 @@ def run(log_level: str) -> None:
     Example:
       corral-gateway run
     """
+    defer_garbage_collection()
     from corral.core import logs
 
     logs.configure("gateway", level=log_level)
+    with hide_ca_bundle():
+        from corral.gateway import daemon
     from corral.core.settings import load
-    from corral.gateway import daemon
     from corral.gateway.settings import GatewaySettings
 
     asyncio.run(daemon.run(load(GatewaySettings)))

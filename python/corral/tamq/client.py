@@ -7,7 +7,6 @@
 timeout the outcome is unknown: repeat a send with the same key.
 """
 
-import asyncio
 import os
 import socket
 import time
@@ -73,6 +72,8 @@ class AsyncClient:
 
     async def request(self, fields: Mapping[str, object]) -> dict[str, Any]:
         """As `Client.request`."""
+        import asyncio  # it would take a third of the time of `tamq ack`
+
         frame = frames.encode({"protocol": frames.PROTOCOL, **fields})
         try:
             async with asyncio.timeout(self.timeout_s):

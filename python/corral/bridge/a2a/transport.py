@@ -18,6 +18,7 @@ from aiohttp import ClientTimeout, TraceConfig
 
 from corral.bridge.a2a.target import Address
 from corral.core import logs
+from corral.core.http.client import VerifiedRequest
 
 CONNECTIONS_MAX: Final = 100
 HEADERS_MAX_BYTES: Final = 8190  # of each line
@@ -170,6 +171,7 @@ def _new_session(socket: str | None, fresh: bool, limit: int) -> aiohttp.ClientS
     trace.on_request_headers_sent.append(_mark_sent)
     return aiohttp.ClientSession(
         connector=connector,
+        request_class=VerifiedRequest,
         cookie_jar=aiohttp.DummyCookieJar(),
         trace_configs=[trace],
         auto_decompress=False,

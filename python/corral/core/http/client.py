@@ -1,5 +1,6 @@
 """HTTP sessions that use the environment's proxy, and the causes of their failures."""
 
+import functools
 import ssl
 from typing import Any, Final, NamedTuple
 
@@ -18,7 +19,25 @@ class Cause(NamedTuple):
     hint: str
 
 
-class _ProxiedRequest(aiohttp.ClientRequest):
+@functools.cache
+def _load_tls_context() -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    context.set_alpn_protocols(["http/1.1"])
+    return context
+
+
+class VerifiedRequest(aiohttp.ClientRequest):
+    """Reads the CA bundle when the process first needs it. See `core.imports.hide_ca_bundle`."""
+
+    def __init__(self, method: str, url: URL, **options: Any) -> None:
+        proxy = options.get("proxy")
+        has_tls = url.scheme == "https" or (proxy and proxy.scheme == "https")
+        if has_tls and options.get("ssl", True) is True:
+            options["ssl"] = _load_tls_context()
+        super().__init__(method, url, **options)
+
+
+class _ProxiedRequest(VerifiedRequest):
     """aiohttp's `trust_env` would also proxy loopback, and send the passwords in ~/.netrc."""
 
     def __init__(self, method: str, url: URL, **options: Any) -> None:

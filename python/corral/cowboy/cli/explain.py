@@ -1,6 +1,5 @@
 """The `cowboy explain` and `cowboy resubmit` commands."""
 
-import asyncio
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -135,6 +134,8 @@ def _body(content: str | None, case: "Case") -> bytes | None:
 
 def _send(case: "Case", again: Any) -> str:
     """Add the resubmission to the source's inbox, and return its entry id."""
+    import asyncio
+
     from corral.cowboy.streams import admin
     from corral.cowboy.streams.admin_access import operator_endpoint
 

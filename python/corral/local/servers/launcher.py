@@ -10,6 +10,7 @@ import runpy
 import sys
 
 from corral.core.cli import defer_garbage_collection
+from corral.core.imports import hide_ca_bundle
 
 
 def main() -> None:
@@ -17,7 +18,10 @@ def main() -> None:
     program = sys.argv.pop(1)
     defer_garbage_collection()
     for module in modules.split(","):
-        with contextlib.suppress(ImportError):  # the program reports what it lacks
+        with (
+            contextlib.suppress(ImportError),
+            hide_ca_bundle(),
+        ):  # the program reports the error
             importlib.import_module(module)
     if os.read(sys.stdin.fileno(), 1):
         runpy.run_module(program, run_name="__main__", alter_sys=True)

@@ -38,7 +38,9 @@ cert = made.sign(key, hashes.SHA256())
 # A process of its own: which issuers are trusted is decided once in a process.
 ASK = """
 import asyncio, sys
-from corral.bridge.a2a.agents import HttpAgents
+from corral.core.imports import hide_ca_bundle
+with hide_ca_bundle():  # as in `a2a-bridge run`
+    from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.a2a.target import Target
 from corral.bridge.ports import Submission
 

@@ -103,7 +103,7 @@ class TestServices:
 class TestImports:
     def test_the_program_alone_loads_nothing_slow(self) -> None:
         loaded = modules_after("import corral.cowboy.main")
-        assert not loaded & {"pydantic", "redis", "structlog", "rich", "sqlite3", "aiosqlite"}
+        assert not loaded & {"pydantic", "redis", "structlog", "rich", "sqlite3", "asyncio"}
 
     @pytest.mark.suite("ci")
     @pytest.mark.parametrize("kind", ["acp", pytest.param("exec", marks=pytest.mark.suite("ci"))])

@@ -46,6 +46,7 @@ class Forwarder:
         self._policy = policy
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
+            request_class=client.VerifiedRequest,
             timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),

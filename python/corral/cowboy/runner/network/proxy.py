@@ -35,8 +35,6 @@ class _Proxy:
         self._forwarder: Forwarder | None = None
 
     async def serve(self, listeners: Sequence[socket.socket]) -> None:
-        if self._spec["routes"]:
-            self._load_forwarder()  # while the agent starts
         await asyncio.gather(*map(self._accept, listeners))
 
     def _load_forwarder(self) -> "Forwarder":

@@ -1,5 +1,7 @@
 """Start the sandbox in the arguments, be its proxy, and exit as it does."""
 
+import gc
+import importlib
 import json
 import os
 import select
@@ -8,6 +10,7 @@ import socket
 import sys
 import threading
 
+from corral.core.imports import hide_ca_bundle
 from corral.cowboy.runner.network import listeners
 from corral.cowboy.runner.network.spec import SPEC_VARIABLE, Spec
 
@@ -25,6 +28,8 @@ def main() -> None:
     waiter = threading.Thread(target=_exit_with, args=(pid,), daemon=True)
     waiter.start()
     _detach(spec)
+    if spec["routes"]:
+        _import_forwarder()  # while the sandbox starts
 
     sockets = []
     with ours:
@@ -38,6 +43,14 @@ def main() -> None:
     from corral.cowboy.runner.network.proxy import run_proxy
 
     run_proxy(spec, sockets)
+
+
+def _import_forwarder() -> None:
+    gc.disable()
+    with hide_ca_bundle():
+        importlib.import_module("corral.cowboy.runner.network.forwarding")
+    gc.freeze()
+    gc.enable()
 
 
 def _detach(spec: Spec) -> None:
