@@ -176,7 +176,8 @@ async def compose_prompt(
         request.attachments = own_files
         return prompt
     # A command counts only at the start of a prompt.
-    request.mergeable = batch.rules.merge_messages and not (content.get(SEPARATE) or summary.names)
+    is_separate = content.get(SEPARATE) or summary.kind is Kind.PREFIXED
+    request.mergeable = batch.rules.merge_messages and not is_separate
     if request.thread_root and not request.reply_to and not isinstance(intent, Command):
         await prompt.add_thread_root(request.thread_root, await batch.get_links(request.room_id))
     if request.may_answer and (isinstance(intent, Answer) or answers.names_quoted_option(request)):

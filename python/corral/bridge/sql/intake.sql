@@ -180,7 +180,7 @@ UPDATE bridge_delegations AS d
        is_command = CASE WHEN edited_ms > $5 THEN is_command ELSE $6 = 'command' END,
        separate = CASE WHEN edited_ms > $5 THEN separate ELSE $8 END,
        only_shows = CASE WHEN edited_ms > $5 THEN only_shows ELSE $9 END,
-       mergeable = mergeable AND cardinality($7::text[]) = 0,
+       mergeable = mergeable AND $6 = 'request',
        edited_ms = greatest(edited_ms, $5), generation = generation + 1,
        lease_owner = NULL, lease_expires_at = NULL
  WHERE job_id = $1 AND sender = $2

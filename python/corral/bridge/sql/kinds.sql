@@ -12,5 +12,5 @@ SELECT job_id, prompt, attachments, kind, commands FROM bridge_delegations
 -- That bridge had other rules for what is a command, and what may be merged.
 UPDATE bridge_delegations
    SET kind = $2, commands = $3, is_command = ($2 = 'command'),
-       mergeable = mergeable AND cardinality($3::text[]) = 0
+       mergeable = mergeable AND $2 = 'request'
  WHERE job_id = $1 AND kind IS NULL AND prompt = $4;

@@ -37,6 +37,15 @@ async def test_nothing_is_merged_into_a_cancelled_message(chat):
     assert chat.prompts[1:] == ["reply b"]
 
 
+async def test_an_agents_own_command_gets_a_turn_of_its_own(chat):
+    _, edited, _ = await queue_messages(chat, "a", "wrong", "b")
+    await chat.write("*", **edit(edited, "@scout /review"))
+    await chat.write("@scout /release 1.4")
+    chat.agent.finish()
+    await chat.wait_for_row("SELECT count(*) = count(terminal_at) FROM bridge_delegations")
+    assert chat.prompts[1:] == ["reply a", "/review", "reply b", "/release 1.4"]
+
+
 @pytest.mark.parametrize(
     ("change", "before"),
     [("pending cancel", "read_followers"), ("cancel", "merge"), ("edit", "merge")],
