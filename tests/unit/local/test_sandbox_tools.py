@@ -264,7 +264,7 @@ def test_only_the_flag_adds_a_tool(home, capsys, save):
         assert "hides these tools on PATH: new" in report
     assert "no such executable in the agent's sandbox" in run_inside(home, "new").stderr
     os.environ["PATH"] = os.defpath  # another shell
-    assert run_inside(home, "bash", "-lc", "old").stdout == "ran\n"
+    assert run_inside(home, "sh", "-c", "bash -lc old; sh -lc old").stdout == "ran\nran\n"
 
 
 def test_an_agent_cannot_choose_what_the_flag_shows(home):

@@ -126,8 +126,7 @@ class Sandbox:
         self._scripts: Mapping[str, Path] = {}
         self._copies = Copies(plan.home)
         self._vendors = [vendor for vendor in VENDORS if vendor.keyword in plan.vendors]
-        login_script = Path(__file__).with_name("login_path.sh")
-        self.default_variables = {"BASH_ENV": str(login_script), **plan.variables}
+        self.default_variables = dict(plan.variables)
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
         # All of Corral's virtual environment is read-only, because its links are trusted.
         self._own = own if sys.prefix == sys.base_prefix else [*own, Path(sys.prefix)]
@@ -263,6 +262,7 @@ class Sandbox:
         )
         system_files.replace_ssh_includes(layout, self._copies)
         system_files.replace_resolver(layout, self._copies)
+        system_files.extend_profile(layout, self._copies)
         if self.plan.network:
             system_files.add_ssh_proxy(layout, self._copies)
         if self.plan.network and grant.egress:

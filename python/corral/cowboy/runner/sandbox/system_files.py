@@ -17,6 +17,7 @@ from corral.cowboy.runner.sandbox.layout import VISIBLE, Access, Layout
 from corral.cowboy.runner.sandbox.programs import trace_links
 
 PASSWD: Final = Path("/etc/passwd")
+PROFILES: Final = (Path("/etc/profile"), Path("/usr/etc/profile"))
 RESOLVER: Final = Path("/etc/resolv.conf")
 SSH_CONFIG: Final = Path("/etc/ssh/ssh_config")
 VENDOR_SSH_CONFIG: Final = Path("/usr/etc/ssh/ssh_config")  # as on openSUSE
@@ -48,6 +49,14 @@ def replace_passwd(
     lines = os.fsdecode(content).split("\n")
     others = [line for line in lines if not line.startswith(f"{user.pw_name}:")]
     layout.overlays[real] = copies.store(os.fsencode("\n".join([own, *others])))
+
+
+def extend_profile(layout: Layout, copies: Copies) -> None:
+    """Keep the agent's PATH in a login shell, in which Codex runs its commands."""
+    ending = Path(__file__).with_name("login_path.sh").read_bytes()
+    for path in map(Path.resolve, PROFILES):
+        if layout.find_access(path) in VISIBLE and (content := read_if_possible(path)):
+            layout.overlays[path] = copies.store(content + b"\n" + ending)
 
 
 def replace_ssh_includes(layout: Layout, copies: Copies) -> None:
