@@ -3,7 +3,7 @@
 import gc
 import os
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import hypothesis
@@ -14,6 +14,7 @@ from xdist.scheduler import LoadFileScheduling
 from tests import seeds, suites
 
 GC_AFTER_OBJECTS = 50_000  # as in Corral's own commands
+gc.set_threshold(GC_AFTER_OBJECTS)  # before the other conftest files import the package
 
 _seed = pytest.StashKey[int]()
 
@@ -45,6 +46,19 @@ class SharedServerScheduling(LoadFileScheduling):
         return shared if nodeid.startswith(shared) else super()._split_scope(nodeid)
 
 
+class BlockingDetector(BlockBuster):
+    """Pauses between tests, because patching the built-in types takes longer than most tests."""
+
+    def __init__(self) -> None:
+        super().__init__("corral", excluded_modules=["corral.demo", "corral.local"])
+        self.is_paused = True
+        for function in self.functions.values():
+            function.can_block_predicate = self._allow_in_pause(function.can_block_predicate)
+
+    def _allow_in_pause(self, can_block: Callable[..., bool]) -> Callable[..., bool]:
+        return lambda *args, **kwargs: self.is_paused or can_block(*args, **kwargs)
+
+
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> LoadFileScheduling | None:
     return SharedServerScheduling(config, log) if suites.current() in suites.PARTIAL else None
 
@@ -72,7 +86,6 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.collect()
         gc.freeze()
-        gc.set_threshold(GC_AFTER_OBJECTS)
         gc.enable()
 
 
@@ -90,6 +103,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
         (selected if included else deselected).append(item)
     items[:] = selected
     config.hook.pytest_deselected(items=deselected)
+
+
+def derive_seed(item: pytest.Item) -> int:
+    return random.Random(f"{item.config.stash[_seed]}:{item.nodeid}").getrandbits(31)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    random.seed(derive_seed(item))
 
 
 def pytest_report_header(config: pytest.Config) -> str:
@@ -110,9 +131,9 @@ def session_seed(pytestconfig: pytest.Config) -> int:
 
 
 @pytest.fixture
-def seed(request: pytest.FixtureRequest, session_seed: int) -> int:
+def seed(request: pytest.FixtureRequest) -> int:
     """A 31-bit seed for this test, independent of which other tests run."""
-    return random.Random(f"{session_seed}:{request.node.nodeid}").getrandbits(31)
+    return derive_seed(request.node)
 
 
 @pytest.fixture
@@ -120,17 +141,12 @@ def rng(seed: int) -> random.Random:
     return random.Random(seed)
 
 
-@pytest.fixture(autouse=True)
-def _seeded_random(seed: int) -> None:
-    random.seed(seed)
-
-
 @pytest.fixture(scope="session")
-def blocking_detector() -> BlockBuster:
+def blocking_detector() -> Iterator[BlockingDetector]:
     """Only calls that come from the package count: a test may read a file itself. `corral.local`
     drives processes from outside and is no service, so its own frames do not count either.
     """
-    detector = BlockBuster("corral", excluded_modules=["corral.demo", "corral.local"])
+    detector = BlockingDetector()
     for function in ("os.stat", "io.TextIOWrapper.read", "io.BufferedReader.read"):
         # The driver looks for the user's password file whenever it connects.
         detector.functions[function].can_block_in(
@@ -147,14 +163,16 @@ def blocking_detector() -> BlockBuster:
         )
         function.can_block_in("corral/core/files.py", "describe_loss")
         function.can_block_in("corral/local/stack/gateway.py", "_describe_commands")
-    return detector
+    yield detector
+    detector.deactivate()
 
 
 @pytest.fixture(autouse=True)
-def blockbuster(blocking_detector: BlockBuster) -> Iterator[BlockBuster]:
+def blockbuster(blocking_detector: BlockingDetector) -> Iterator[BlockBuster]:
     """Fail a test whose code under test makes a blocking call while an event loop runs."""
-    blocking_detector.activate()
+    blocking_detector.activate()  # unless it is still active
+    blocking_detector.is_paused = False
     try:
         yield blocking_detector
     finally:
-        blocking_detector.deactivate()
+        blocking_detector.is_paused = True

@@ -9,15 +9,16 @@ from pathlib import Path
 
 from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.local.stack.cowboy import RUNNER
-from corral.local.testing import acp_scripted
+from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.kit import AGENT, PAIRS, House
 
 PATIENCE_S = 90
+SCRIPTED_AGENT = IMPORT_ROOT / "corral/local/testing/acp_scripted.py"  # its import takes seconds
 
 
 def scripted(state, **settings):
     """The runner settings of the scripted ACP agent."""
-    command = [sys.executable, "-I", acp_scripted.__file__, str(state)]
+    command = [sys.executable, "-I", str(SCRIPTED_AGENT), str(state)]
     return {"kind": "acp", "command": command, **settings}
 
 

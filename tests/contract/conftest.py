@@ -1,5 +1,6 @@
 """Fixtures that select the servers and protocols for the contract tests."""
 
+import functools
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,9 +14,11 @@ from corral.local.stack.topology import passable_base
 from tests import suites
 from tests.contract.kit import EVERY, PAIRS, Backend
 
+_find_servers_once = functools.cache(find_servers)  # it runs each server's program
+
 
 def _found(backend: Backend) -> Backend:
-    if backend.server not in find_servers():
+    if backend.server not in _find_servers_once():
         pytest.skip(f"no {backend.server} server on this machine")
     return backend
 

@@ -28,6 +28,7 @@ from corral.demo.checker.ledger import copy_ledger, read_effects
 from corral.demo.deployment import Deployment
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, RUNNER, Options
+from tests import suites
 from tests.contract.streams import (
     AGENT,
     EVERY,
@@ -40,6 +41,7 @@ from tests.contract.streams import (
     only_answer,
 )
 from tests.harness.armed import read_hits
+from tests.harness.fork_server import shared_server
 from tests.harness.inbound.trial import QUICK, Trial, launch_for
 
 __all__ = [
@@ -108,6 +110,8 @@ class House(Streams):
         self.base = deployment.base
         self.server = deployment.server
         self.supervisor = deployment.supervisor
+        if suites.current() == "quick":  # the other suites start each process from scratch
+            self.supervisor.spawner = shared_server().spawn
         self._inside: asyncio.Task[None] | None = None
 
     def _edit(self, sources: dict[str, Any]) -> None:

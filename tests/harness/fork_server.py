@@ -6,8 +6,10 @@ process, and later its exit status. The demo and the disaster tests cover cold s
 """
 
 import asyncio
+import atexit
 import ctypes
 import functools
+import gc
 import importlib
 import json
 import os
@@ -103,15 +105,20 @@ class ForkServer:
     async def spawn(
         self, argv: Sequence[str], environment: Mapping[str, str], directory: Path, log: Path
     ) -> Child | None:
-        """Start the armed launcher. Return None for any other program."""
-        if tuple(argv[1:3]) != ("-m", LAUNCHER):
-            return None
+        """Start cowboy or the armed launcher. Return None for any other program."""
+        match argv[1:]:
+            case ["-m", module, *arguments] if module == LAUNCHER:
+                program = LAUNCHER
+            case ["-P", "-m", "corral.cowboy.main", *arguments]:
+                program = "cowboy"
+            case _:
+                return None
         connection = socket.socket(socket.AF_UNIX)
         connection.connect(self._address)
         with Path(os.devnull).open("rb") as null, log.open("ab") as output:
             socket.send_fds(connection, [b"."], [null.fileno(), output.fileno(), output.fileno()])
         reader, writer = await asyncio.open_unix_connection(sock=connection)
-        request = [LAUNCHER, list(argv[3:]), dict(environment), str(directory)]
+        request = [program, arguments, dict(environment), str(directory)]
         writer.write(json.dumps(request).encode() + b"\n")
         return Child(int(await reader.readline()), reader, writer)
 
@@ -119,7 +126,9 @@ class ForkServer:
 @functools.cache
 def shared_server() -> ForkServer:
     """Return this process's server, which outlives the event loops of its trials."""
-    return ForkServer()
+    server = ForkServer()
+    atexit.register(server.close)
+    return server
 
 
 def _fork_tethered() -> int:
@@ -144,8 +153,11 @@ def _accept(listener: socket.socket) -> socket.socket:
 
 
 def main() -> None:
+    gc.disable()
     for module in sys.argv[2:]:
         importlib.import_module(module)
+    gc.freeze()  # a collection in a child would copy these pages
+    gc.enable()
     with socket.socket(fileno=int(sys.argv[1])) as listener:
         connection = _accept(listener)
     with connection, connection.makefile() as lines:

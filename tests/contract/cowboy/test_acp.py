@@ -13,13 +13,16 @@ import pytest_asyncio
 from markdown_it import MarkdownIt
 
 from corral.local.stack.cowboy import DAEMON, RUNNER
-from corral.local.testing.acp_scripted import PIXEL_PNG
 from tests.contract.agents import AgentChannel, files_of, house_with, lines, scripted
 from tests.contract.kit import PAIRS, House
 from tests.harness.agents import irregular_acp_agent
 from tests.harness.armed import alive
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
+PIXEL_PNG = (
+    "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNk+M9QDwADhgGAWjR9awAAAABJRU5ErkJggg"
+    "=="
+)
 KEY = "sk-live_0123456789abcdef"
 
 

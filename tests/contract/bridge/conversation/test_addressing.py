@@ -48,7 +48,7 @@ async def test_a_message_sent_before_the_ghost_joined_is_answered(bridge, alice)
     assert bridge.prompts() == ["are you there?"]
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_typed_mentions_follow_ups_and_replies(bridge, alice, bob, group):
     asked = await alice.say(group, "@echo first")
     answer = (await alice.sees(group, ECHO, "first"))["event_id"]
@@ -107,7 +107,7 @@ async def test_an_edit_that_adds_the_mention_runs_once(bridge, alice, bob, group
     assert answer["content"]["m.relates_to"] == {"m.in_reply_to": {"event_id": original}}
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_a_question_is_answered_by_reply_and_only_by_the_asker(bridge, alice, bob, group):
     await alice.say(group, "@echo ask Which colour?")
     question = await alice.sees(group, ECHO, "Which colour?")

@@ -20,7 +20,7 @@ async def bring(host, guest, room):
     ok(await guest.client.join(room))
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_an_invited_guest_gets_a_new_conversation(bridge, alice, bob, direct):
     await alice.say(direct, "I resign on Friday")
     private = await alice.sees(direct, ECHO, "I resign")

@@ -86,7 +86,7 @@ async def test_the_visibility_at_the_time_of_the_message_decides(
     assert (quoted, len(bridge.received)) == (readable, 2)
 
 
-@pytest.mark.suite("quick")
+@pytest.mark.suite("ci")
 async def test_an_event_of_another_room_is_not_quoted(bridge, alice, bob, direct):
     private = await bob.room(ECHO)
     secret = await bob.say(private, "secret", msgtype="m.notice")

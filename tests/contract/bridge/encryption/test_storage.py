@@ -25,14 +25,17 @@ from tests.harness import postgres
 
 
 @pytest.fixture(scope="module")
-def server():
+def target():
     with postgres.server(min(find_postgres())) as running:
-        yield running
+        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+            created = runner.run(postgres.create(running, "keys"))
+        yield created
 
 
 @pytest.fixture
-async def ledger(server, seed):
-    async with Ledger(await postgres.create(server, f"keys_{seed}"), 4) as made:
+async def ledger(target):
+    await postgres.empty(target)
+    async with Ledger(target, 4) as made:
         yield made
 
 

@@ -14,6 +14,7 @@ from aiohttp.test_utils import RawTestServer
 from corral.bridge import ports, service
 from corral.bridge.account import ownership
 from corral.bridge.settings import BridgeSettings
+from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
@@ -28,7 +29,7 @@ SETTINGS = {
     "as_token": "as-token-of-the-tests",
     "hs_token": "hs-token-of-the-tests",
     "concurrency": 2,
-    "claim_interval_s": 0.05,
+    "claim_interval_s": 0.1,
     "retry_initial_s": 0.01,
     "placeholder_after_s": 60,
     "catch_up_interval_s": 0,
@@ -80,6 +81,7 @@ class InProcessBridge:
             with (
                 patch.object(service, "HttpAgents", return_value=self.agent),
                 patch.object(service, "limit_collections"),  # it would outlast the test
+                patch.object(wait, "POLL_FIRST_S", 0.015),  # a poll costs a query
                 patch.object(ownership, "SETTLE_S", 0),
             ):
                 try:

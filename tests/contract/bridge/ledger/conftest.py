@@ -12,6 +12,7 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import service
+from corral.bridge.ledger import declared
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target, connect
 from corral.local.servers.postgres import PostgresServer, find_postgres
@@ -108,9 +109,11 @@ def one_target(
     make_ledger = functools.partial(warm_pools.make_ledger, found)
     monkeypatch.setattr(service, "Ledger", make_ledger)
     monkeypatch.setattr("tests.contract.bridge.ledger.bridge.Ledger", make_ledger)
-    connect_intake = functools.partial(warm_pools.connect_intake, found)
+    connect_intake = functools.partial(warm_pools.acquire, found)
     monkeypatch.setattr("corral.bridge.ledger.admission.connect", connect_intake)
-    monkeypatch.setattr("corral.bridge.ledger.admission.close", warm_pools.close_intake)
+    monkeypatch.setattr("corral.bridge.ledger.admission.close", warm_pools.release)
+    for module in (service, declared):
+        monkeypatch.setattr(module, "connection", functools.partial(warm_pools.borrow, found))
     return found
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from corral.bridge.encryption import protocol
+from corral.bridge.intake.quotes import UNREADABLE
 from tests.contract.bridge.ledger.chat import CAROL, DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.unit.bridge.sample_events import in_thread, reply
@@ -42,6 +43,19 @@ async def test_a_conversation_ends_with_new_and_when_a_guest_is_invited(chat):
     assert await chat.ask("hello Bob", room=DIRECT) is None
     await chat.ask("@scout reply d", room=DIRECT)
     assert [sent.context_id for sent in chat.agent.sends] == [None, "context-1", None, None]
+    await chat.wait_for_post("no longer a direct chat", DIRECT)
+    private = await chat.wait_for_post("'body': 'c'", DIRECT)
+    await chat.deliver(chat.server.set_member(DIRECT, BOB))
+    await chat.ask("reply e", BOB, DIRECT, **reply(private["event_id"]))
+    assert chat.agent.sends[-1].context_id == "context-4"
+    assert len(chat.find_posts("no longer a direct chat", DIRECT)) == 1
+
+
+async def test_an_event_of_another_room_is_not_quoted(chat):
+    elsewhere = chat.add_message("secret")["event_id"]  # the stub serves it for any room
+    await chat.start()
+    await chat.ask("reply x", room=DIRECT, **reply(elsewhere))
+    assert chat.prompts == [f"reply x\n\n{UNREADABLE}"]
 
 
 async def test_a_room_cannot_take_a_conversation_by_naming_a_predecessor(chat):

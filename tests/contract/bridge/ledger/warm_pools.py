@@ -2,15 +2,24 @@
 
 PostgreSQL spends most of a short test on starting sessions and planning their first statements.
 So a ledger that closes with all its connections idle leaves its pool to the next ledger, and the
-intake leaves its connection to the next intake. The sessions that hold locks are always new.
+intake and the start-up reuse their connections. The sessions that hold locks are always new.
 """
 
 import asyncio
+import contextlib
 from collections import defaultdict
 from dataclasses import replace
 
 from corral.bridge.ledger.database import Ledger, close, connect
+from tests import suites
 from tests.harness.postgres import KEPT
+
+
+def mark_kept(target):
+    """In the quick suite, a session plans each statement once, instead of at least six times."""
+    if suites.current() == "quick":
+        target = replace(target, dsn=f"{target.dsn}&plan_cache_mode=force_generic_plan")
+    return replace(target, application=KEPT)
 
 
 class WarmPools:
@@ -19,25 +28,36 @@ class WarmPools:
     def __init__(self):
         self.loop = asyncio.get_running_loop()
         self.idle = defaultdict(list)
-        self._idle_intakes = defaultdict(list)
-        self._intake_targets = {}
+        self._idle_connections = defaultdict(list)
+        self._targets = {}
 
-    async def connect_intake(self, shared_target, target):
+    async def acquire(self, shared_target, target):
         if target != shared_target or asyncio.get_running_loop() is not self.loop:
             return await connect(target)
-        idle = self._idle_intakes[target]
-        connection = idle.pop() if idle else await connect(replace(target, application=KEPT))
-        self._intake_targets[connection] = target
+        idle = self._idle_connections[target]
+        idle[:] = [connection for connection in idle if not connection.is_closed()]
+        connection = idle.pop() if idle else await connect(mark_kept(target))
+        self._targets[connection] = target
         return connection
 
-    async def close_intake(self, connection):
-        if connection in self._intake_targets and not connection.is_closed():
-            self._idle_intakes[self._intake_targets[connection]].append(connection)
+    async def release(self, connection):
+        if connection in self._targets and not connection.is_closed():
+            self._idle_connections[self._targets[connection]].append(connection)
         else:
             await close(connection)
 
+    @contextlib.asynccontextmanager
+    async def borrow(self, shared_target, target):
+        connection = await self.acquire(shared_target, target)
+        try:
+            yield connection
+        except BaseException:
+            connection.terminate()
+            raise
+        await self.release(connection)
+
     def close(self):
-        for connection in self._intake_targets:
+        for connection in self._targets:
             if not connection.is_closed():
                 connection.terminate()
         for pools in self.idle.values():
@@ -52,7 +72,7 @@ class WarmPools:
 
 class WarmLedger(Ledger):
     def __init__(self, pools, target, size):
-        super().__init__(replace(target, application=KEPT), size)
+        super().__init__(mark_kept(target), size)
         self._loop = pools.loop
         self._idle = pools.idle[target, size]
         self._closed_pool = Ledger(target, size)._pool

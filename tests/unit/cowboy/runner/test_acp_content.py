@@ -22,7 +22,6 @@ from corral.cowboy.runner.acp.questions import approvals
 from corral.cowboy.runner.acp.workspaces.workspace import Workspace
 from corral.cowboy.runner.directories import propose_names
 from corral.cowboy.runner.plan import OutputRules
-from corral.local.testing.acp_scripted import PIXEL_PNG
 from tests.unit.cowboy.runner.runner_host import ROOT, prepare_request
 
 ANSWERS = {
@@ -165,7 +164,8 @@ def test_a_file_name_keeps_the_marks_of_its_letters(name, stored):
     ],
 )
 def test_attachments_follow_the_agents_capabilities(tmp_path, capabilities, types):
-    attached = [{"base64": PIXEL_PNG, "media_type": "image/png"}, {"data": 1}, {"url": "file:///a"}]
+    png = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJ"
+    attached = [{"base64": png, "media_type": "image/png"}, {"data": 1}, {"url": "file:///a"}]
     request = replace(prepare_request("t"), prompt=b"", attachments=json.dumps(attached).encode())
     assert [block["type"] for block in prompt_blocks(request, capabilities, tmp_path)] == types
 

@@ -6,6 +6,7 @@ import os
 import resource
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,6 +20,7 @@ from corral.cowboy.runner.starter import Starter
 from corral.cowboy.runner.supervision import launcher, processes
 from corral.cowboy.runner.supervision.store import RecordStore
 from corral.cowboy.runner.supervision.verify_exit import Scanner
+from tests import suites
 from tests.unit.cowboy.runner.runner_host import AGENT, WAIT_S, prepare_request
 from tests.unit.cowboy.runner.test_plan import sources
 
@@ -126,11 +128,27 @@ class Runner:
         return await self.wait_for(Late)
 
 
+def hide_older_processes(monkeypatch):
+    """A turn scans /proc several times, and nearly all that it reads there predates the test."""
+    older = set(os.listdir("/proc")) - {str(os.getpid())}  # noqa: PTH208
+
+    def list_newer(path):
+        names = os.listdir(path)  # noqa: PTH208
+        if path != "/proc":
+            return names
+        older.intersection_update(names)  # pids are reused
+        return [name for name in names if name not in older]
+
+    monkeypatch.setattr(processes, "os", SimpleNamespace(**vars(os) | {"listdir": list_newer}))
+
+
 @pytest.fixture
 async def runner(tmp_path, blockbuster, monkeypatch):
     # A runner also kills descendants that belong to no run. Here those are other tests' servers.
     monkeypatch.setattr(launcher, "Scanner", lambda _: Scanner(own_pid=-1))
     blockbuster.deactivate()  # the runner forks, so it has no threads for its file I/O
+    if suites.current() == "quick":
+        hide_older_processes(monkeypatch)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     made = Runner(tmp_path)
     yield made
