@@ -50,6 +50,13 @@ SETTINGS = {
     f"{_AGENT}.sources.<name>.runner": (_SOURCES, get_args(Runner)),
     "services.tamq.users.<name>.settings": ("tamq-cli.md#settings", [TamqSettings]),
 }
+_UNSTATED_DEFAULTS = (None, "null", "false", "{ }", "[ ]", "the file of this package")
+# Sentences of many options, which the page says once.
+_COMMON = re.compile(
+    r" (They are stored in the Nix store, so do not put secrets here"
+    r"|The \w+ reference lists the defaults"
+    r"|The bridge gets it as a (systemd )?credential)\."
+)
 
 
 def options() -> list[dict[str, Any]]:
@@ -75,11 +82,11 @@ def _quote(text):
 
 
 def _has_default(option):
-    return option["default"] not in (None, "null", "{ }", "[ ]")
+    return option["default"] not in _UNSTATED_DEFAULTS
 
 
 def _needs_example(option, listed):
-    if not option["example"] or "path" in option["type"]:
+    if not option["example"] or re.search("path|boolean|integer", option["type"]):
         return False
     # The example of an option with parts would repeat the entries that follow it.
     return not any(other["name"].startswith(f"{option['name']}.") for other in listed)
@@ -88,7 +95,7 @@ def _needs_example(option, listed):
 def _describe_own(option, listed, service):
     name = option["name"].removeprefix(f"{service}.")
     text = f"- `{name}`{' (read-only)' if option['readOnly'] else ''}: "
-    text += " ".join(option["description"].split())
+    text += _COMMON.sub("", " ".join(option["description"].split()))
     if choices := re.search(r"one of (.*)", option["type"]):
         text += f" One of {choices[1]}."
     if _has_default(option):
@@ -119,6 +126,12 @@ def _render_service(service, listed):
         for option in listed
         if not is_setting(option)
     }
+    first_with = {}
+    for name, entry in entries.items():
+        label, _, meaning = entry.partition(": ")
+        if meaning in first_with:
+            entries[name] = f"{label}: Like `{first_with[meaning]}`.\n"
+        first_with.setdefault(meaning, name.removeprefix(f"{service}."))
     for parent in SETTINGS:
         if parent.startswith(f"{service}."):
             entries[f"{parent}.*"] = _link_settings(parent, listed, service)

@@ -3,7 +3,6 @@
 import argparse
 import contextlib
 import inspect
-import textwrap
 from unittest import mock
 
 import click
@@ -26,7 +25,13 @@ def leaves(words, command):
 
 
 def render_commands(program):
-    return render_click(leaves((program,), PROGRAMS[program]), set())
+    """List a service's commands with their flags. `--help` has the details."""
+    lines = []
+    for words, command in leaves((program,), PROGRAMS[program]):
+        flags = ", ".join(f"`{option.opts[0]}`" for option in list_click_options(command))
+        line = f"- `{spell_usage(words, command)}`: {summarize_command(command)}"
+        lines.append(f"{line} Options: {flags}.\n" if flags else f"{line}\n")
+    return "".join(lines)
 
 
 def render_corral():
@@ -39,7 +44,7 @@ def render_corral():
             if isinstance(command, LocalCommand):
                 parts.append(render_parser(find_parser(name), described))
             else:
-                parts.append(render_click([(("corral", name), command)], described))
+                parts.append(render_command(("corral", name), command, described))
     # It has the options of `up`, which are described above.
     install = find_parser("service", "install")
     own = [row for row in list_options(install._actions) if row not in described]
@@ -61,11 +66,14 @@ def find_parser(*words):
 def render_parser(parser, described):
     parts = [f"### `{parser.prog}`\n", join_lines(parser.description.partition("\n\n")[0]) + "\n"]
     ungrouped = [*parser._positionals._group_actions, *parser._optionals._group_actions]
-    parts.append(format_options(list_options(ungrouped), described))
-    for group in parser._action_groups[2:]:
-        title = group.title[0].upper() + group.title[1:]
-        parts.append(f"**{title}.** {group.description or ''}".rstrip() + "\n")
-        parts.append(format_options(list_options(group._group_actions), described))
+    for group in parser._action_groups:
+        if group is parser._positionals:
+            continue
+        if len(parser._action_groups) > 2:
+            title = group.title[0].upper() + group.title[1:]
+            parts.append(f"**{title}.** {group.description or ''}".rstrip() + "\n")
+        actions = ungrouped if group is parser._optionals else group._group_actions
+        parts.append(format_options(list_options(actions), described))
     return "\n".join(filter(None, parts))
 
 
@@ -106,26 +114,26 @@ def format_options(rows, described):
     return "".join(lines)
 
 
-def render_click(commands, described):
-    return "\n".join(render_command(words, command, described) for words, command in commands)
-
-
 def render_command(words, command, described):
-    arguments = [one for one in command.params if isinstance(one, click.Argument)]
-    options = [one for one in command.params if isinstance(one, click.Option)]
-    usage = " ".join([*words, *map(spell_click_argument, arguments)])
-    text, *blocks = inspect.cleandoc(command.help or "").split("\b\n")
-    parts = [f"### `{usage}`\n", f"{text.strip()}\n"]
-    # Each page says once what --json does.
-    rows = [
-        (spell_option(one), describe_option(one)) for one in options if "--json" not in one.opts
-    ]
+    rows = [(spell_option(one), describe_option(one)) for one in list_click_options(command)]
+    parts = [f"### `{spell_usage(words, command)}`\n", f"{summarize_command(command)}\n"]
     parts.append(format_options(rows, described))
-    for block in blocks:
-        title, _, body = block.partition("\n")
-        if not title.startswith("Example"):  # --help has the examples
-            parts.append(f"{title}\n\n```\n{textwrap.dedent(body).strip()}\n```\n")
     return "\n".join(filter(None, parts))
+
+
+def summarize_command(command):
+    return join_lines(inspect.cleandoc(command.help).partition("\n\n")[0])
+
+
+def list_click_options(command):
+    """Each page says once what --json does."""
+    options = [one for one in command.params if isinstance(one, click.Option)]
+    return [one for one in options if "--json" not in one.opts]
+
+
+def spell_usage(words, command):
+    arguments = [one for one in command.params if isinstance(one, click.Argument)]
+    return " ".join([*words, *map(spell_click_argument, arguments)])
 
 
 def spell_click_argument(argument):

@@ -38,7 +38,12 @@ PAGES = Path(__file__).parents[3] / "docs" / "reference"
 PART = re.compile(
     r"(<!-- generated ([a-z-]+) by: [^>]* -->\n).*?(<!-- end of the generated)", re.DOTALL
 )
+# The sentences at the end of a notice that tell its reader what to do.
+ADVICE = re.compile(
+    r"(?<=\.) (Ask|Check|For|If|Invite|Let|Please|Raise|Reply|Send|To|Try|Use|Verify) .*"
+)
 TUNING = "**Tuning.** Most deployments keep these defaults."
+TUNING_ROWS_MIN = 5  # fewer need no table of their own
 
 # For the bridge's settings that have no description of their own.
 DESCRIPTIONS = {
@@ -72,12 +77,9 @@ def settings_tables(headings: list[str], rows: list[tuple[bool, list[str]]]) -> 
     """The settings that a deployment needs, then the rows that are marked as tuning."""
     needed = [row for tuning, row in rows if not tuning]
     tunable = [row for tuning, row in rows if tuning]
-    if not needed:
-        return table(headings, tunable)
-    parts = [table(headings, needed)]
-    if tunable:
-        parts += [f"{TUNING}\n", table(headings, tunable)]
-    return "\n".join(parts)
+    if not needed or len(tunable) < TUNING_ROWS_MIN:
+        return table(headings, needed + tunable)
+    return "\n".join([table(headings, needed), f"{TUNING}\n", table(headings, tunable)])
 
 
 def _literal(value):
@@ -224,11 +226,11 @@ def render_gateway_metrics() -> str:
 
 
 def render_bridge_notices() -> str:
-    rows = [
-        [f"`{reason.value}`", text, TERMINAL_STATE_OF[reason].value]
-        for reason, text in NOTICES.items()
-    ]
-    return table(["reason", "text in the room", "final state"], rows)
+    by_state = {}
+    for reason, text in NOTICES.items():
+        line = f"- `{reason.value}`: {ADVICE.sub('', text)}\n"
+        by_state.setdefault(TERMINAL_STATE_OF[reason].value, []).append(line)
+    return "\n".join(f"## `{state}`\n\n{''.join(lines)}" for state, lines in by_state.items())
 
 
 def render_chat_commands() -> str:

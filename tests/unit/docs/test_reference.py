@@ -18,6 +18,7 @@ from corral.bridge.webhooks import doctor as hooks
 from corral.core.errors import CorralError
 from corral.cowboy.daemon import metrics
 from corral.cowboy.domain import State
+from corral.local.up_options import COMMON_OPTIONS
 from corral.main import cli as corral_cli
 from corral.tamq.protocol.schema import ANSWERS, REQUESTS
 from tests.lint.repository import ROOT
@@ -76,6 +77,12 @@ def test_the_page_of_corral_names_every_option_in_its_help(capsys):
     options = set(re.findall(r"(?m)^  (?:-\w[^,]*, )?(--[a-z][a-z0-9-]+)", capsys.readouterr().out))
     assert "--permissions" in options
     assert options - set(re.findall(r"--[a-z0-9-]+", page)) == set()
+
+
+def test_the_common_options_are_listed_under_up():
+    page = (reference.PAGES / "corral-cli.md").read_text()
+    section = page.partition("### `corral up`")[2].partition("###")[0]
+    assert set(COMMON_OPTIONS) <= set(re.findall(r"(?m)^- `(--[a-z-]+)", section))
 
 
 def test_every_command_has_an_example():

@@ -94,7 +94,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def _add_workspace_options(add: Callable[..., object]) -> None:
     for flag, text in (
         ("--project", "offer this for `!project`; each conversation clones a git repository"),
-        ("--shared-project", "the same, but all conversations work in PATH"),
+        ("--shared-project", "like --project, but all conversations work in PATH"),
     ):
         add(flag, action="append", default=[], metavar="NAME=PATH", help=f"{text}; repeatable")
     add("--default-project", metavar="NAME", help="where new conversations start")

@@ -2,14 +2,13 @@
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from corral.bridge.domain import TERMINAL_STATE_OF, Reason
+from corral.bridge.domain import Reason
 from corral.bridge.matrix.messages import (
     NOTICES,
     OUR_ID,
@@ -171,9 +170,3 @@ def test_a_picture_is_shown_as_one() -> None:
     )
     link = Artifact("a", "page", url="https://example.org/x")
     assert "https://example.org/x" in SAY.artifact(PLACE, link, None, our_id="i")["body"]
-
-
-def test_the_page_of_notices_is_complete() -> None:
-    page = (Path(__file__).parents[4] / "docs/reference/bridge-notices.md").read_text()
-    for reason, text in NOTICES.items():
-        assert f"| `{reason.value}` | {text} | {TERMINAL_STATE_OF[reason].value} |" in page
