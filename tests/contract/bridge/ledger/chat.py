@@ -19,6 +19,7 @@ from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.stub_homeserver import StubHomeserver
+from tests.contract.bridge.ledger.warm_pools import spare_connections
 from tests.harness.bridge import peers
 from tests.unit.bridge.sample_events import text
 
@@ -87,6 +88,8 @@ class InProcessBridge:
                 try:
                     yield self
                 finally:
+                    if self._serving and self.bridge._coordinator:
+                        spare_connections(self.bridge._coordinator)
                     await self.stop()
 
     async def start(self, *, scout=(), unready=None, **settings):

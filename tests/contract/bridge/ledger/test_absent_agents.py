@@ -21,7 +21,7 @@ quick = pytest.mark.suite("quick")
 GATEWAY = ports.Card(
     "agent", "1.0", 86_400, turn_timeout_s=3_600, approval_timeout_s=7_200, wait_timeout_s=86_400
 )
-FAST = {"retry_max_s": 0.02, "claim_interval_s": 0.02}
+FAST = {"retry_max_s": 0.02, "claim_interval_s": 0.05}
 LOST = ports.PossiblySent("a2a_disconnected")
 SETTLED = "SELECT count(cancel_due_at) = 0 FROM bridge_delegations"
 IS_POLLED = "SELECT max(polls) > 0 FROM bridge_delegations"

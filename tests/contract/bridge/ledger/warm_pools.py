@@ -11,6 +11,7 @@ from collections import defaultdict
 from dataclasses import replace
 
 from corral.bridge.ledger.database import Ledger, close, connect
+from corral.local.servers.wait import WaitTimeoutError, until_true
 from tests import suites
 from tests.harness.postgres import KEPT
 
@@ -20,6 +21,18 @@ def mark_kept(target):
     if suites.current() == "quick":
         target = replace(target, dsn=f"{target.dsn}&plan_cache_mode=force_generic_plan")
     return replace(target, application=KEPT)
+
+
+def spare_connections(coordinator):
+    """Let the bridge stop between queries, because a cancelled query costs its connection."""
+    drain, pool = coordinator.drain, coordinator._ledger._pool
+
+    async def drain_until_idle(timeout_s):
+        await drain(timeout_s)
+        with contextlib.suppress(WaitTimeoutError):
+            await until_true(lambda: pool.get_idle_size() == pool.get_size(), 0.2, "an idle pool")
+
+    coordinator.drain = drain_until_idle
 
 
 class WarmPools:
