@@ -176,3 +176,5 @@ def blockbuster(blocking_detector: BlockingDetector) -> Iterator[BlockBuster]:
         yield blocking_detector
     finally:
         blocking_detector.is_paused = True
+        if suites.current() != "quick":  # a shared fixture may rely on `os.supports_dir_fd`
+            blocking_detector.deactivate()

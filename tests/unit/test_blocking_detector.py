@@ -1,0 +1,15 @@
+"""The check that no event loop blocks holds in every test, whatever the one before it did."""
+
+import pytest
+from blockbuster import BlockingError
+
+from corral.cowboy.runner.supervision.processes import read_table
+
+
+@pytest.mark.parametrize("deactivates", [False, True, False])
+async def test_a_blocking_call_of_the_package_fails(blockbuster, deactivates):
+    with pytest.raises(BlockingError):
+        read_table()
+    if deactivates:
+        blockbuster.deactivate()
+        read_table()
