@@ -6,10 +6,10 @@ from blockbuster import BlockingError
 from corral.cowboy.runner.supervision.processes import read_table
 
 
-@pytest.mark.parametrize("deactivates", [False, True, False])
-async def test_a_blocking_call_of_the_package_fails(blockbuster, deactivates):
+@pytest.mark.parametrize("step", ["first", "deactivate", "afterwards"])
+async def test_a_blocking_call_of_the_package_fails(blockbuster, step):
     with pytest.raises(BlockingError):
         read_table()
-    if deactivates:
+    if step == "deactivate":
         blockbuster.deactivate()
         read_table()
