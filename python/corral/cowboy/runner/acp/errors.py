@@ -63,9 +63,11 @@ _FIRST_STATUS = re.compile(rf"{_STATUS}([45]\d\d)\b", re.IGNORECASE)
 _PASSING_STATUSES = frozenset({408, *range(500, 600)}) - {501, 505, 511}
 # Without a status, these words mark an error that only sounds like an outage.
 _LASTING = re.compile(
-    r"certificate|content.(filter|policy)|invalid.(request|prompt|url)|permission.(denied|error)",
+    r"certificate|content.(filter|policy)|invalid.(request|prompt|url)|permission.(denied|error)"
+    r"|unavailable (for|in|on) your",
     re.IGNORECASE,
 )
+_SERVER_STATUSES = ("502", "503", "504", "529")  # proxies wrap other errors in a 500
 _UNPAID = re.compile(r"billing|credit balance|insufficient|payment", re.IGNORECASE)
 _CAUSE_OF_FAILURE = {
     Failure.LOGIN: LOGIN,
@@ -93,7 +95,8 @@ _CAUSES = {
     account_limits.SPEND_CAP: _SPEND_CAP,
     account_limits.NOT_IN_PLAN: _NOT_IN_PLAN,
     r"request too large.{0,200}tokens per min": _TOO_LARGE,
-    r"hit your.{0,20} limit|usage.limit.reached": _LIMIT,
+    r"hit your.{0,20} limit|usage.limit.reached"
+    r"|(limit reached|out of extra usage)\W{1,4}resets": _LIMIT,
     r"credit|billing|insufficient.(quota|funds|balance)|payment.required|^402\b": _CREDIT,
     r"(?<!took )(?<!taking )(?<!name )too.long|too.many.tokens"
     r"|context.?(length|window|size|overflow)|maximum number of tokens": _TOO_LONG,
@@ -105,6 +108,7 @@ _CAUSES = {
     rf"|\b(50[0234]|529)\b|{_STATUS}5\d\d\b": _SERVER,
     # A "disposed" connection is an adapter's pipe to its own program.
     r"econn|enotfound|fetch.failed|connect(?!ion (is|got) disposed)|timed.?out|eai_again"
+    r"|e(host|net)unreach|network is unreachable|no route to host"
     r"|socket.(hang|closed)|other side closed|network.error|error sending request": _UNREACHABLE,
 }
 
@@ -184,6 +188,13 @@ class ErrorSigns:
         failure = classify_error(error, data)
         cause = describe_cause(error, agent_name)
         error = error[:_SEARCHED_MAX_CHARS]
+        status = _FIRST_STATUS.search(error)
+        if (
+            cause in (_LIMIT, describe_login(agent_name))
+            and status
+            and status[1] in _SERVER_STATUSES
+        ):
+            cause = _SERVER
         self._may_pass = cause not in (_TOO_LONG, _CREDIT, _MODEL) and _may_pass(error)
         if failure and cause not in _WITHOUT_CODE:
             cause = _CAUSE_OF_FAILURE[failure]
