@@ -51,7 +51,10 @@ _TEXTS: Final[Mapping[str, str]] = {
         "Which request do you mean? Nothing was retried. Reply to its notice with `!retry`, or "
         "write it again."
     ),
-    NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
+    NoticeKind.EDIT_TOO_LATE: (
+        "Your edit came too late. Send a new message. "
+        "If a request is retried, it runs with its latest text."
+    ),
     NoticeKind.COMMAND_EDITED: COMMAND_EDITED,
     NoticeKind.REACTION_UNENCRYPTED: (
         "Reactions are not encrypted, so they cannot answer in this room. If the question is "

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.chat import keywords
+from corral.bridge.chat.retry_policy import has_slash_command
 from corral.bridge.chat.room_text import read_room_text
 from corral.bridge.incoming import Mention, NoticeKind, RoomNotice
 from corral.bridge.intake import events, mentions, unclear_messages
@@ -13,6 +14,7 @@ from corral.bridge.intake.facts import Batch, Facts
 from corral.bridge.intake.visibility import Reader
 from corral.bridge.limits import FILES_MAX, PROMPT_SAFE_BYTES, RoomRules
 from corral.bridge.matrix.fields import as_dict
+from corral.core.chat.grammar import Kind
 from corral.core.chat.spelling import correct_spelling
 
 GO_ON: Final = (
@@ -77,7 +79,9 @@ def join_requests(command: Mention, parts: Sequence[Mention], job_id: str) -> Me
 
 def add_follow_up(request: Mention, follow_up: Mention, rules: RoomRules) -> Mention | None:
     """Return one retry for both, or None if they cannot share a turn."""
-    if request.is_command or follow_up.summary.names:
+    if request.is_command or follow_up.summary.kind is not Kind.REQUEST:
+        return None
+    if has_slash_command(request.text):  # it would take the follow-up for its argument
         return None
     joined = replace(
         request,

@@ -89,6 +89,7 @@ class Plan:
     redacted_in_retry: list[str] = field(default_factory=list)  # events that the retry shows so
     asides: dict[str, Question] = field(default_factory=dict)  # by new job; each has a notice
     delayed: dict[str, float] = field(default_factory=dict)  # ages of new jobs that may be asides
+    dropped: list[tuple[str, str]] = field(default_factory=list)  # waiting retry and follow-up
 
     @property
     def jobs_alone(self) -> bool:
@@ -104,6 +105,7 @@ class Plan:
             or self.detailed
             or self.windowed
             or self.delayed
+            or self.dropped
         )
 
     def job_columns(self) -> list[list[Any]]:
@@ -372,6 +374,10 @@ class _Planner:
         for job in self._find_targets(cancel, jobs):
             if job.job_id in handled:
                 continue
+            if cancel.target in job.follow_ups:
+                self._plan.dropped.append((job.job_id, cancel.target))
+                has_effect = True
+                continue
             if self._cancel_job(job, cancel):
                 has_effect = True
             if cancel.withdraws and _is_own_turn(job, cancel, jobs):
@@ -442,6 +448,8 @@ class _Planner:
             allowed = self._may_cancel(redaction, job)
             if waits and redaction.target == job.event_id:
                 self._plan.waiting.add(job.job_id)
+            elif allowed and redaction.target in job.follow_ups:
+                self._plan.dropped.append((job.job_id, redaction.target))
             elif allowed and redaction.target in (job.event_id, *job.merged):
                 cancel = Cancel(
                     event_id=redaction.event_id,

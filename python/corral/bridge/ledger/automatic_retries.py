@@ -1,7 +1,6 @@
 """Store, start and drop the jobs that retry a failed request without its sender."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
@@ -10,7 +9,7 @@ from corral.bridge.chat.retry_choice import NO_REQUESTS
 from corral.bridge.chat.retry_policy import LATE, LATE_MAX, Event
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
-from corral.bridge.incoming import Mention, NoticeKind, RoomNotice, pack_attachments
+from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
 from corral.bridge.ledger import kinds
 from corral.core.chat.commands import COMMANDS
 from corral.core.sqlfiles import load_sql
@@ -89,11 +88,11 @@ async def _cancel(connection: Connection, retry: Any, because: str) -> None:
     job_id = retry["job_id"]
     text = (
         f"I will not continue your request, because {because}. "
-        "To repeat it anyway, reply to its notice with `!retry`."
+        "To repeat it anyway, reply to this notice with `!retry`."
     )
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, job_id, retry["ghost"])
     await connection.execute(SQL["end"], job_id, Reason.CANCELED, because)
-    await connection.execute(SQL["add_notice"], job_id, notice_id, text)
+    await connection.execute(SQL["add_notice"], job_id, notice_id, text, [retry["failed_job"]])
 
 
 async def enqueue(connection: Connection, retries: Sequence[Any], request: Mention) -> None:
@@ -109,12 +108,12 @@ async def enqueue(connection: Connection, retries: Sequence[Any], request: Menti
             await connection.execute(SQL["end"], follower["job_id"], Reason.MERGED, cause)
 
 
-async def explain_late_edit(connection: Connection, notice: RoomNotice) -> RoomNotice:
-    """During an outage, the sender cannot see whether a retry runs or waits."""
-    if not await connection.fetchval(SQL["is_running"], notice.reply_to, notice.ghost):
-        return notice
-    text = "Your edit came too late for the running attempt. It applies only if that is retried."
-    return replace(notice, body=text)
+async def drop_follow_up(connection: Connection, job_id: str, event_id: str) -> None:
+    """Take one message out of a waiting retry. Needs the intake lock."""
+    await connection.execute(SQL["drop_follow_up"], job_id, event_id)
+    notice_id = ids.room_notice(NoticeKind.SCHEDULE, event_id, job_id)
+    text = "When I continue, I will leave out the message that you have withdrawn."
+    await connection.execute(SQL["add_notice"], job_id, notice_id, text, [])
 
 
 async def accept_edit(connection: Connection, message: Mention) -> bool:

@@ -167,6 +167,8 @@ async def write(
     """Store a plan's files, context keys, edits and notices, in the admission's transaction."""
     for job in plan.detailed:
         await _write_details(connection, job)
+    for job_id, event_id in plan.dropped:
+        await automatic_retries.drop_follow_up(connection, job_id, event_id)
     for edit in plan.edits:
         await _write_edit(connection, edit, plan)
     for control in plan.controls:
@@ -194,8 +196,8 @@ async def _write_details(connection: Connection, job: NewJob) -> None:
         await kinds.store_summary(connection, job.job_id, request.summary)
     # A refused retry is only a command, so it does not hide the failure.
     is_command = request.is_command or bool(request.retry_of and job.reason)
-    if is_command or request.separate:
-        flags = (is_command, request.separate, kinds.only_shows(request.parsed))
+    flags = (is_command, request.separate, kinds.only_shows(request))
+    if any(flags):
         await connection.execute(SQL["mark_standalone"], job.job_id, *flags)
     if request.retry_of and job.reason is None:
         await claim_retry(connection, job.job_id, request)
@@ -261,12 +263,12 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
         request.summary.kind.value,
         request.summary.names,
         request.separate,
-        kinds.only_shows(request.parsed),
+        kinds.only_shows(request),
     )
     if is_applied or await automatic_retries.accept_edit(connection, request):
         plan.edited.append((job_id, edit.event_id))
     elif edit.otherwise:
-        plan.notices.append(await automatic_retries.explain_late_edit(connection, edit.otherwise))
+        plan.notices.append(edit.otherwise)
 
 
 async def _end_conversation(

@@ -4,11 +4,14 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.bridge.connection import Connection
-from corral.core.chat.commands import CLEAR
-from corral.core.chat.grammar import Kind, Parsed, Summary, summarise_prompt
+from corral.bridge.incoming import Mention
+from corral.core.chat.commands import CLEAR, PLAN
+from corral.core.chat.grammar import Kind, Summary, summarise_prompt
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/kinds.sql")
+# Commands of the coding agents that only show something, if they have no argument.
+_REPORTS: Final = ("/context", "/cost", "/help", "/mcp", "/skills", "/stats", "/status", "/usage")
 
 
 def read_summary(row: Mapping[str, Any]) -> Summary:
@@ -18,10 +21,11 @@ def read_summary(row: Mapping[str, Any]) -> Summary:
     return Summary(Kind(row["kind"]), tuple(row["commands"]))
 
 
-def only_shows(parsed: Parsed) -> bool:
+def only_shows(message: Mention) -> bool:
     """Whether a message has only commands that choose nothing, such as `!projects` or `!mode`."""
-    chooses = any(call.argument or call.command is CLEAR for call in parsed.calls)
-    return not chooses and not parsed.request
+    if message.summary.kind is not Kind.COMMAND:
+        return message.text.strip() in _REPORTS and not message.attachments
+    return not any(call.argument or call.command in (CLEAR, PLAN) for call in message.parsed.calls)
 
 
 async def store_summary(connection: Connection, job_id: str, summary: Summary) -> None:

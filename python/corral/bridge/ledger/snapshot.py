@@ -69,6 +69,7 @@ class OpenJob:
     is_steered: bool = False  # it was possibly sent to a running turn
     attempt_events: Sequence[str] = ()  # of the failed jobs that an automatic retry follows
     will_retry: bool = False  # it has failed, and an automatic retry will take its place
+    follow_ups: Sequence[str] = ()  # messages that have joined this waiting retry unannounced
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":

@@ -26,10 +26,13 @@ obstacles AS (
                       bool_or(is_request AND (is_kill OR l.reason IS NOT NULL AND NOT (
                           l.failed_early AND l.continue_at IS NOT NULL))) AS overtakes
                  FROM bridge_delegations AS l,
-                      LATERAL (SELECT l.origin = 'message' AND NOT l.is_command AS is_request) AS kind
+                      LATERAL (SELECT l.origin = 'message' AND NOT (l.is_command OR l.only_shows)
+                                      AS is_request) AS kind
                 WHERE l.seq > d.seq AND l.ghost = d.ghost AND l.origin <> 'late'
                   AND coalesce(l.context_key, l.room_id) IN (failed.key, failed.moved_to)
                   AND l.start_by_ms IS NULL AND (l.reason IS NULL OR l.reason <> ALL ($2::text[]))
+                  -- A message that was withdrawn before it was sent has changed nothing.
+                  AND (l.reason = 'canceled' AND l.attempts = 0 AND l.steering IS NULL) IS NOT TRUE
            ) AS later
 )
 
@@ -129,9 +132,9 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND state = 'pending' AND retry_at IS NOT NULL;
 
 -- name: add_notice
-INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body)
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body, named_jobs)
 SELECT $2, 'schedule', coalesce(moved_to, room_id), ghost, sender,
-       CASE WHEN moved_to IS NULL THEN thread_root END, $3
+       CASE WHEN moved_to IS NULL THEN thread_root END, $3, $4
   FROM bridge_delegations WHERE job_id = $1
 ON CONFLICT DO NOTHING;
 
@@ -140,9 +143,10 @@ UPDATE bridge_delegations
    SET continue_at = NULL, resolved_at = NULL, resolved_by = NULL, resolved_note = NULL
  WHERE job_id = $1;
 
--- name: is_running
-SELECT true FROM bridge_delegations
- WHERE terminal_at IS NULL AND failed_job IS NOT NULL AND $1 = ANY (retry_events) AND ghost = $2;
+-- name: drop_follow_up
+-- The waiting job $1 reads its failed job's messages, so both lose the message $2.
+UPDATE bridge_delegations SET retry_events = array_remove(retry_events, $2)
+ WHERE job_id IN ($1, (SELECT failed_job FROM bridge_delegations WHERE job_id = $1));
 
 -- name: accept_edit
 -- The message $1 to agent $2 from sender $3. The new generation fences a read of the old text.

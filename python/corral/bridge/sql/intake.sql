@@ -61,6 +61,10 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                          || CASE WHEN start_by_ms IS NOT NULL THEN retry_events END,
                'attempt_events', CASE WHEN failed_job IS NOT NULL OR continue_at IS NOT NULL
                                       THEN bridge_job_events(d) ELSE '{}' END,
+               'follow_ups', ARRAY(SELECT f.event_id FROM bridge_delegations AS f
+                                    WHERE d.retry_at IS NOT NULL AND f.event_id = ANY (d.retry_events)
+                                      AND f.ghost = d.ghost AND f.failed_job IS NOT NULL
+                                      AND f.reason = 'merged'),
                'will_retry', continue_at IS NOT NULL,
                'controls', (SELECT count(*) FROM bridge_delegation_controls AS c
                              WHERE c.job_id = d.job_id),

@@ -541,11 +541,14 @@ SELECT c.context_id,
 
 -- name: is_mode_changed
 -- Whether anybody has chosen a mode in the conversation since the request that the job retries.
+-- An attempt that has worked had the request's mode, and may have left it for a stricter one.
 SELECT EXISTS (
+    SELECT FROM bridge_delegations WHERE job_id = $1 AND retry_history && '{progress,kill}'
+    UNION ALL
     SELECT FROM bridge_delegations AS d
       JOIN bridge_delegations AS first ON first.job_id = d.retry_of
       JOIN bridge_delegations AS later ON later.seq > first.seq AND later.ghost = d.ghost
-     WHERE d.job_id = $1 AND 'mode' = ANY (later.commands) AND NOT later.only_shows
+     WHERE d.job_id = $1 AND later.commands && '{mode,plan}' AND NOT later.only_shows
        AND later.retry_of IS DISTINCT FROM d.retry_of
        AND (later.attempts > 0 OR later.steering IN ('sent', 'accepted', 'unknown'))
        AND (later.failed_job IS NULL OR later.request_seq > first.seq)

@@ -76,6 +76,21 @@ def gateway(chat, monkeypatch):
     script_failures(chat.agent)
 
 
+@pytest.fixture
+def may_respond(chat):
+    """The agent's first attempt lasts until this event is set."""
+    send = chat.agent.send
+    event = asyncio.Event()
+
+    async def send_late(submission):
+        response = await send(submission)
+        await event.wait()
+        return response
+
+    chat.agent.send = send_late
+    return event
+
+
 async def fail(chat, text):
     request = await chat.write(text, room=DIRECT)
     await chat.outcome(request)
@@ -202,7 +217,7 @@ async def test_follow_ups_keep_their_order_and_can_be_edited_or_withdrawn(chat):
     turn = f"{texts[0]}\n\ntest"
     assert chat.prompts[5:] == [turn, turn, "!model x\nfail limit,ok push"]
     assert all(sent.chat.retry and sent.chat.start_by_ms for sent in chat.agent.sends[5:])
-    assert not chat.find_posts("not applied")
+    assert not chat.find_posts("too late")
 
 
 @quick
@@ -217,13 +232,70 @@ async def test_a_retry_yields_to_a_later_mode(chat):
     assert chat.agent.sends[-1].chat.mode_changed
 
 
-async def test_an_edit_during_a_retry_gets_a_true_notice(chat):
+@quick
+async def test_a_retry_yields_to_a_mode_that_its_own_work_or_a_plan_has_set(chat):
+    chat.agent.card_answer = replace(chat.agent.card_answer, approval_timeout_s=60)
     await chat.start()
-    request = await fail(chat, "fail outage,ask")
-    await chat.ledger.execute(DUE)
-    await chat.wait_for_question()
+    await fail(chat, "!mode auto\nfail progress,ok")
+    await make_due(chat)
+    await fail(chat, "!mode auto\nfail limit,ok")
+    await fail(chat, "/plan fail limit")
+    await make_due(chat)
+    assert [sent.chat.mode_changed for sent in chat.agent.sends[1::3]] == [True, True]
+
+
+async def test_an_edit_during_an_attempt_gets_a_true_notice(chat, may_respond):
+    await chat.start()
+    request = await chat.write("fail limit", room=DIRECT)
+    await chat.wait_for(lambda: chat.prompts, "the first attempt")
     await chat.write("* test", room=DIRECT, **edit(request, "test"))
-    await chat.wait_for_post("too late for the running attempt", DIRECT)
+    assert "latest text" in str(await chat.wait_for_post("too late", DIRECT))
+    may_respond.set()
+    await make_due(chat)
+    assert chat.prompts == ["fail limit", "test"]
+
+
+async def test_a_message_that_was_withdrawn_unsent_is_no_later_request(chat, may_respond):
+    await chat.start()
+    request = await chat.write("@scout fail kill")
+    await chat.react(await chat.write("@scout oops"), CROSS)
+    may_respond.set()
+    await chat.outcome(request)
+    assert await chat.ledger.fetchval(WAITING) == 1
+
+
+@quick
+async def test_a_slash_command_shares_its_retry_with_no_other_message(chat):
+    await chat.start()
+    texts = ["fail limit,ok a", "/release fail limit,ok b", "fail limit,ok c"]
+    for text in texts:
+        await fail(chat, text)
+    await make_due(chat)
+    await chat.wait_for_row(IDLE)
+    assert chat.prompts == texts * 2
+
+
+async def test_a_follow_up_can_be_withdrawn_throughout_an_outage(chat):
+    await chat.start()
+    events = [await fail(chat, f"fail outage {name}") for name in "abcde"]
+    await make_due(chat)
+    await chat.write("!cancel", room=DIRECT, **reply(events[1]))
+    await delete(chat, events[2])
+    await chat.write("* !help", room=DIRECT, **edit(events[3], "!help"))
+    assert await chat.ledger.fetchval(WAITING) == 1
+    await make_due(chat)
+    assert chat.prompts[-1] == "fail outage a\n\nfail outage e"
+    await chat.wait_for_post("will leave out", DIRECT)
+
+
+async def test_the_notice_of_a_dropped_retry_names_it_and_takes_a_reply(chat):
+    await chat.start()
+    await fail(chat, "fail limit,ok")
+    await chat.ask("reply later", room=DIRECT)
+    notice = await chat.wait_for_post("I will not continue", DIRECT)
+    assert "fail limit,ok" in notice["content"]["body"]
+    await chat.wait_for_row("SELECT count(*) = count(done_at) FROM bridge_room_notices")
+    assert await chat.ask("!retry", room=DIRECT, **reply(notice["event_id"])) == "answered"
 
 
 async def delete(chat, request):
@@ -306,7 +378,7 @@ async def test_a_stop_counts_while_the_notice_is_posted(chat, monkeypatch):
 async def test_the_wait_is_shown_and_outlasts_a_schedule_and_commands_that_show(chat):
     await chat.start()
     request = await fail(chat, "fail limit,ask")
-    for text in ("!projects", "!handoff", "!status", "!schedule in 2h reply tick"):
+    for text in ("!projects", "!handoff", "/usage", "!status", "!schedule in 2h reply tick"):
         await chat.ask(text, room=DIRECT)
     await chat.wait_for_post("waiting for an automatic retry in 60 minutes", DIRECT)
     job = await admin.read_job(chat.ledger, await admin.find_job(chat.ledger, request))
@@ -320,19 +392,11 @@ async def test_the_wait_is_shown_and_outlasts_a_schedule_and_commands_that_show(
     assert chat.prompts[-1] == "yes"
 
 
-async def test_a_request_that_already_waited_prevents_it(chat, monkeypatch):
-    send = chat.agent.send
-    has_waiting = asyncio.Event()
-
-    async def send_late(submission):
-        await has_waiting.wait()
-        return await send(submission)
-
-    monkeypatch.setattr(chat.agent, "send", send_late)
+async def test_a_request_that_already_waited_prevents_it(chat, may_respond):
     await chat.start()
     await chat.write("fail kill x", room=DIRECT)
     later = await chat.write("reply later", room=DIRECT)
-    has_waiting.set()
+    may_respond.set()
     await chat.outcome(later)
     assert await chat.ledger.fetchval("SELECT count(failed_job) FROM bridge_delegations") == 0
     assert not chat.find_posts("I will continue", DIRECT)
