@@ -548,6 +548,7 @@ class Conversation:
         if order.calls:
             reply = await run_calls(settings, order.calls)
             transcript.add_paragraph(reply.text)
+            transcript.settings_reply = reply.text
             if order.needs_process:  # the model decides whether there is an automatic mode
                 await self._enforce_mode()
             if not order.text:

@@ -190,7 +190,9 @@ class AcpRun(BaseRun):
         result = self._add_retry_facts(conversation, result)
         if result.safe_stop_ms:
             notes = result.heard or prompt.transcript.split_notes()[0]
-            retry_notes.store_notes(conversation.workplace.channel, notes)
+            retry_notes.store_notes(
+                conversation.workplace.channel, notes, prompt.transcript.settings_reply
+            )
         result = replace(result, work=self._settle_work(conversation, result))
         is_early = prompt.has_failed_before_work and not (self._is_answer or result.work)
         if result.outcome == RunOutcome.AGENT_ERROR and is_early:
@@ -247,8 +249,7 @@ class AcpRun(BaseRun):
             conversation.prompt(self._request, self._pool.wait_for_closing)
             notes = retry_notes.take_notes(conversation.workplace.channel)
             if self._request.origin.start_by_ms:
-                for note in notes:
-                    conversation.prompt_transcript.add_remark(note)
+                conversation.prompt_transcript.carry_notes(notes)
             return None
         question = conversation.question
         if question is None or mono_s() >= question.expires_at_s or conversation.has_exited:

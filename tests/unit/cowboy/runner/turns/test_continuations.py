@@ -156,7 +156,9 @@ async def test_a_continuation_does_not_run_after_a_terminal_or_when_it_is_late(r
 
 async def test_an_automatic_retry_brings_the_notes_that_its_short_notice_left_out(runner):
     chat = Chat("room", start_by_ms=wall_ms() + 60_000).encode().encode()
-    await runner.start(auto_continue=True)
-    assert (await runner.run("!mode plan\nerror 529 overloaded")).safe_stop_ms
-    assert "now **plan**" in await runner.say("go on", chat=chat)
+    await runner.start(auto_continue=True, mcp_servers={"docs": {"url": "http://127.0.0.1:1"}})
+    assert (await runner.run("/clear !mode plan\nerror 529 overloaded")).safe_stop_ms
+    reply = await runner.say("!mode default\ngo on", chat=chat)
+    for note in ("a new conversation", "MCP server docs", "The mode is"):
+        assert reply.count(note) == 1, reply
     assert await runner.say("again", chat=chat) == "again"

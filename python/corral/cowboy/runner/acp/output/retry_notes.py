@@ -8,9 +8,10 @@ from corral.cowboy.shapes import as_list
 RECORD = "retry-notes"
 
 
-def store_notes(channel: Channel, text: bytes) -> None:
-    if text:
-        paragraphs = list(dict.fromkeys(text.decode(errors="replace").split("\n\n")))
+def store_notes(channel: Channel, text: bytes, settings_reply: str) -> None:
+    """The retry makes its settings again, perhaps with another result."""
+    notes = text.decode(errors="replace").replace(settings_reply, "", 1)
+    if paragraphs := list(filter(None, notes.split("\n\n"))):
         with contextlib.suppress(OSError):
             channel.write_record(RECORD, {"notes": paragraphs}, flush=False)
 

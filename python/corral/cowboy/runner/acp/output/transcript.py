@@ -86,6 +86,8 @@ class Transcript:
         self._paragraph_start = 0  # no code block is open here
         self._conclusion_start = 0  # of the text after the last tool call
         self._has_notes = False
+        self._carried: list[str] = []
+        self.settings_reply = ""  # to the request's leading commands
         self._added: list[str] = []  # the runner's own paragraphs
         self._rules = rules
         self._secrets = secrets or Secrets({})
@@ -364,9 +366,17 @@ class Transcript:
         self._has_notes = had_notes
         self._conclusion_start = len(self.text)
 
+    def carry_notes(self, notes: list[str]) -> None:
+        """Begin with a failed attempt's notes, and do not add the same ones again."""
+        for note in notes:
+            self.add_remark(note)
+        self._carried = notes
+
     def add_paragraph(self, text: str) -> None:
         if text:
             self._has_notes = True
+            if text in self._carried:
+                return
             self._added.append(text.rstrip())
         self._new_paragraph = True
         self._add_text(text)
