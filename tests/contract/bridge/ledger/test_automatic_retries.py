@@ -264,7 +264,6 @@ async def test_a_message_that_was_withdrawn_unsent_is_no_later_request(chat, may
     assert await chat.ledger.fetchval(WAITING) == 1
 
 
-@quick
 async def test_a_slash_command_shares_its_retry_with_no_other_message(chat):
     await chat.start()
     texts = ["fail limit,ok a", "/release fail limit,ok b", "fail limit,ok c"]
@@ -431,6 +430,31 @@ async def test_a_failure_is_repeated_once_if_a_manual_retry_races_it(chat, seed)
         await chat.ask("!retry", room=DIRECT, **reply(request))
         await chat.wait_for_row(IDLE)
         assert chat.prompts.count(f"fail kill,ok {step}") == 2
+
+
+@quick
+async def test_a_stop_for_another_agent_or_thread_spares_the_only_retry(chat):
+    chat.server.set_member(ROOM, "@smith:example.org")
+    agent = {"url": chat.url, "context": "thread"}
+    await chat.start(agents={"scout": agent, "smith": agent})
+    await chat.ask("@scout fail limit")
+    await chat.write("@smith !stop")
+    thread = in_thread(await chat.write("another topic"))
+    for word in ("!stop", "stop"):
+        await chat.write(f"@scout {word}", **thread)
+    assert await chat.ledger.fetchval(WAITING) == 1
+
+
+@quick
+async def test_a_slash_command_and_a_foreign_agent_are_checked_again_when_due(chat):
+    await chat.start()
+    request = await fail(chat, "fail kill a")
+    await chat.write("* /release", room=DIRECT, **edit(request, "/release"))
+    await make_due(chat)
+    await fail(chat, "fail kill b")
+    chat.agent.card_answer = ports.Card("foreign", "1.0")
+    await make_due(chat)
+    assert chat.prompts == ["fail kill a", "fail kill b"]
 
 
 @pytest.mark.parametrize("number", [pytest.param(0, marks=quick), 1, 2, 3])

@@ -53,6 +53,13 @@ async def test_a_crash_is_a_safe_stop_only_between_calls(runner, steps, settings
     assert not list(runner.channels.glob("work-*/*/*.settled.txt"))
 
 
+async def test_an_earlier_command_that_still_runs_has_an_unknown_result(runner):
+    await runner.start(command=CLAUDE, auto_continue=True)
+    await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
+    result = await runner.run(f"tool read a\nsync\n{CRASH}")
+    assert (result.outcome, result.safe_stop_ms) == ("exit_nonzero", 0)
+
+
 async def test_an_earlier_command_that_has_exited_is_no_obstacle(runner):
     await runner.start(command=CLAUDE, auto_continue=True)
     pid = await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
