@@ -148,10 +148,10 @@ def runner(
         from corral.core import logs
 
     logs.configure("cowboy-runner", level=log_level)
+    from corral.core.system.forked_call import call_in_child
     from corral.cowboy.runner import main as service
     from corral.cowboy.runner.environment import Inheritance, for_runs
     from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
-    from corral.cowboy.runner.supervision.forked_call import call_in_child
 
     def read_options() -> service.RunnerOptions:
         from corral.cowboy.runner.configured import build_plans

@@ -11,13 +11,13 @@ from typing import Final
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError
 from corral.gateway.addresses import ListenAddress
-from corral.gateway.settings import GatewaySettings
+from corral.gateway.plain_settings import Settings
 
 OWN_FILE: Final = "tls.pem"  # the key and its certificate, which one rename stores together
 NO_EXPIRY: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, 4.1.2.5
 
 
-def prepare_context(settings: GatewaySettings) -> ssl.SSLContext | None:
+def prepare_context(settings: Settings) -> ssl.SSLContext | None:
     """Load the certificate, creating the gateway's own at first. None means that TLS is off."""
     if settings.address is None or not settings.tls:
         return None
@@ -43,7 +43,7 @@ def load_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
     return context
 
 
-def read_fingerprint(settings: GatewaySettings) -> str:
+def read_fingerprint(settings: Settings) -> str:
     """Return the SHA-256 of the gateway's own certificate, or "" if it does not use that one."""
     if settings.address is None or not settings.tls or settings.tls_cert_file:
         return ""

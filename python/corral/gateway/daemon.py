@@ -15,10 +15,10 @@ from corral.core.system.allocator import release_large_blocks
 from corral.core.system.garbage import limit_collections
 from corral.gateway import network, tokens
 from corral.gateway.metrics import GatewayMetrics
+from corral.gateway.plain_settings import Settings
 from corral.gateway.relay import Relay
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
-from corral.gateway.settings import GatewaySettings
 
 GC_AFTER_OBJECTS = 700
 SWEEP_EVERY_S = 5.0
@@ -28,7 +28,7 @@ METRICS_FILE = "gateway.prom"
 _log = logs.get(__name__)
 
 
-async def run(settings: GatewaySettings) -> None:
+async def run(settings: Settings) -> None:
     """Serve until SIGTERM or SIGINT. Open tasks continue at the next start.
 
     Raises `ConfigError`, `StorageError`, or `UnavailableError` if another gateway holds the state
@@ -40,13 +40,13 @@ async def run(settings: GatewaySettings) -> None:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     clients = await asyncio.to_thread(tokens.read, settings.clients)
     # An unreadable password file fails the start.
-    for agent in settings.agents:
-        await asyncio.to_thread(settings.stream(agent).password)
+    for stream in settings.streams.values():
+        await asyncio.to_thread(stream.password)
     with contextlib.ExitStack() as held:
         await asyncio.to_thread(_lock, settings, held)
         async with Gateway(settings.database, limits=settings.limits) as gateway:
             metrics = await asyncio.to_thread(
-                GatewayMetrics, list(settings.agents), list(clients), settings.limits
+                GatewayMetrics, list(settings.descriptions), list(clients), settings.limits
             )
             await Daemon(settings, gateway, clients, metrics).serve(stop)
 
@@ -56,7 +56,7 @@ class Daemon:
 
     def __init__(
         self,
-        settings: GatewaySettings,
+        settings: Settings,
         gateway: Gateway,
         clients: dict[str, str],
         figures: GatewayMetrics,
@@ -66,7 +66,7 @@ class Daemon:
         self._clients = clients
         self._notifier = Notifier.from_environment()
         self._metrics = figures
-        self._relays = [Relay(gateway, settings.stream(agent)) for agent in settings.agents]
+        self._relays = [Relay(gateway, stream) for stream in settings.streams.values()]
 
     async def serve(self, stop: asyncio.Event) -> None:
         settings = self._settings
@@ -76,12 +76,12 @@ class Daemon:
         )
         server = Server(
             self._gateway,
-            agents={name: entry.description for name, entry in settings.agents.items()},
+            agents=settings.descriptions,
             clients=self._clients,
             base_url=settings.base_url,
             trouble=self.relay_errors,
             figures=self._metrics,
-            profiles={name: settings.profile(name) for name in settings.agents},
+            profiles=settings.profiles,
             http_limits=settings.http_limits,
             stream_repeats_reply=settings.stream_repeats_reply,
         )
@@ -95,10 +95,10 @@ class Daemon:
                 if settings.metrics_dir is not None:
                     parts.append(self._write_metrics())
                 tasks = [group.create_task(part) for part in parts]
-                status = f"{len(settings.agents)} agents, {len(self._clients)} clients"
+                status = f"{len(self._relays)} agents, {len(self._clients)} clients"
                 limit_collections(GC_AFTER_OBJECTS)
                 self._notifier.ready(status)
-                _log.info("serving", socket=str(settings.socket), agents=len(settings.agents))
+                _log.info("serving", socket=str(settings.socket), agents=len(self._relays))
                 await stop.wait()
                 self._notifier.stopping()
                 for task in tasks:
@@ -159,7 +159,7 @@ class Daemon:
             await asyncio.sleep(METRICS_EVERY_S)
 
 
-def _lock(settings: GatewaySettings, held: contextlib.ExitStack) -> None:
+def _lock(settings: Settings, held: contextlib.ExitStack) -> None:
     """Lock the state directory and the socket until `held` is closed. Blocks."""
     sockets.check_path(settings.socket, "socket")
     state_lock = settings.state_dir / "lock"

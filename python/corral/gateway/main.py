@@ -55,10 +55,10 @@ def run(log_level: str) -> None:
     logs.configure("gateway", level=log_level)
     with hide_ca_bundle():
         from corral.gateway import daemon
-    from corral.core.settings import load
-    from corral.gateway.settings import GatewaySettings
+    from corral.core.system.forked_call import call_in_child
+    from corral.gateway.plain_settings import PlainSettings
 
-    asyncio.run(daemon.run(load(GatewaySettings)))
+    asyncio.run(daemon.run(call_in_child(PlainSettings.load)))
 
 
 @cli.command(name="check-config")

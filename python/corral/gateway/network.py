@@ -12,7 +12,7 @@ from corral.core import logs
 from corral.core.errors import UnavailableError
 from corral.gateway import certificates
 from corral.gateway.addresses import ListenAddress
-from corral.gateway.settings import GatewaySettings
+from corral.gateway.plain_settings import Settings
 
 HANDSHAKES_MAX: Final = 100  # each has a buffer of 256 KiB, and `connections_max` starts later
 ACCEPT_RETRY_S: Final = 1.0
@@ -39,7 +39,7 @@ def bind_address(address: ListenAddress) -> socket.socket:
     return listener
 
 
-def build_url(settings: GatewaySettings, agent: str) -> str:
+def build_url(settings: Settings, agent: str) -> str:
     """Return the agent's URL for a bridge on another machine. Blocks."""
     address = settings.address
     if address is None or settings.has_base_url:
@@ -101,11 +101,11 @@ class NetworkListener:
             _log.debug("TLS handshake failed", kind=type(error).__name__)
 
 
-def open_listener(settings: GatewaySettings) -> NetworkListener | None:
+def open_listener(settings: Settings) -> NetworkListener | None:
     """Listen on the network, if the settings ask for it. Blocks."""
     if settings.address is None:
         return None
     tls = certificates.prepare_context(settings)
     listener = bind_address(settings.address)
     _log.info("listening on the network", url=build_url(settings, "AGENT"))
-    return NetworkListener(listener, tls, settings.header_timeout_s)
+    return NetworkListener(listener, tls, settings.http_limits.header_timeout_s)

@@ -236,6 +236,18 @@ class GatewaySettings(RedisSettings):
     def http_limits(self) -> HttpLimits:
         return HttpLimits(self.header_timeout_s, self.body_timeout_s, self.connections_max)
 
+    @property
+    def descriptions(self) -> dict[str, str]:
+        return {agent: entry.description for agent, entry in self.agents.items()}
+
+    @property
+    def profiles(self) -> dict[str, Profile]:
+        return {agent: self.profile(agent) for agent in self.agents}
+
+    @property
+    def streams(self) -> dict[str, Stream]:
+        return {agent: self.stream(agent) for agent in self.agents}
+
     def profile(self, agent: str) -> Profile:
         """Collect the settings that appear in an agent's card."""
         entry = self.agents[agent]

@@ -62,6 +62,8 @@ async def test_the_daemon_runs_once_and_stops_on_request(tmp_path: Path) -> None
             return (tmp_path / "s").exists()
 
         await until_async(listens, WAIT_S, "the gateway to listen")
+        libraries = await asyncio.to_thread(Path(f"/proc/{process.pid}/maps").read_text)
+        assert "pydantic_core" not in libraries
         status, err = await ended(given, "run")
         assert (status, "another gateway serves" in err) == (69, True)
     finally:
