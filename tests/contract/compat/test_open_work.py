@@ -3,8 +3,11 @@
 The steps are those of docs/how-to/upgrade.md, except that nobody waits for the work to end.
 """
 
+import hmac
 import shutil
+import subprocess
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import asyncpg
@@ -12,6 +15,8 @@ import pytest
 
 from corral.cowboy.runner.handoff.commands import NO_OFFER
 from corral.local.servers import wait
+from corral.local.servers.matrix_client import Person
+from corral.local.stack import trial_room
 from tests.contract.bridge.ledger.test_automatic_retries import DUE as RETRY_DUE
 from tests.contract.bridge.ledger.test_automatic_retries import WAITING
 from tests.contract.bridge.ledger.test_timed_retries import DUE
@@ -21,6 +26,7 @@ from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_several_machines import AgentRoom
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.unit.cowboy.runner.turns.conftest import STUB
+from tests.unit.cowboy.runner.turns.test_background_work import run_call
 
 __all__ = ["shell"]  # a fixture
 
@@ -56,6 +62,27 @@ class Service:
             self.person, _ = await self.stack.enter_async_context(self.user.room())
         self.chats[name] = await AgentRoom.open(self.person, "scout")
         return self.chats[name]
+
+    async def open_group(self):
+        """Return one room as its two people see it. The second is no admin."""
+        first = await AgentRoom.open(self.person, "scout")
+        guest = await self.stack.enter_async_context(Person(self.person.url, "guest"))
+        operator = replace(guest, api=trial_room.ADMIN_API)  # registration is closed
+        secret = (self.base / "synapse/shared.secret").read_bytes().strip()
+        nonce = (await operator.call("GET", "/register"))["nonce"]
+        mac = hmac.digest(secret, f"{nonce}\0guest\0password\0notadmin".encode(), "sha1").hex()
+        account = {"nonce": nonce, "username": "guest", "password": "password", "mac": mac}
+        await operator.call("POST", "/register", account)
+        await guest.login("password")
+        await self.person.invite(first.room, guest.user_id)
+        await guest.join(first.room)
+        return first, replace(first, person=guest)
+
+    def is_running(self, name):
+        """Whether the command of `start_command` holds its lock. The sandbox hides its pid."""
+        return (
+            subprocess.run(["flock", "-n", self.work / name, "true"], check=False).returncode == 1
+        )
 
     async def open_terminal(self, word):
         """Add a word to the history of the chat `desk`, and leave the terminal open."""
@@ -131,12 +158,20 @@ async def finish_question(service, name):
     decisions.unlink()
 
 
-async def leave_continuations(service, names):
+def fail_at_limit(name):
     reset = datetime.now(UTC) + timedelta(hours=2)
+    return f"sh echo ran >>{name}\nerror You hit your session limit, resets {reset:%I:%M%p} (UTC)"
+
+
+async def leave_continuations(service, names):
     for name in names:
-        chat = await service.open_chat(name)
-        limit = f"error You hit your session limit, resets {reset:%I:%M%p} (UTC)"
-        await ask(chat, f"sh echo ran >>{name}\n{limit}", "I will continue")
+        await ask(await service.open_chat(name), fail_at_limit(name), "I will continue")
+
+
+async def start_command(service, chat, name):
+    call = run_call(name, f"sh flock {name} sleep 600 >/dev/null 2>&1 &")
+    await ask(chat, f"@scout started {name}\n{call}", f"started {name}")
+    await wait.until_true(lambda: service.is_running(name), WAIT_S, "the command")
 
 
 async def leave_work_of_the_release(service):
@@ -221,13 +256,18 @@ async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(r
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", list_since("0.7"))
-async def test_waiting_retries_cross_both_ways(release, shell):
+async def test_retries_and_background_work_of_two_people_cross_both_ways(release, shell):
     ready_to_start()
     async with AsyncExitStack() as stack:
         service = Service(shell, stack, "--auto-continue")
         directory = f"--dir={service.base}"
         with run_unit(shell):
-            await leave_continuations(service, ["automatic", "stopped"])
+            await leave_continuations(service, ["stopped"])
+            owner, guest = await service.open_group()
+            service.chats["automatic"] = owner
+            await ask(owner, f"@scout {fail_at_limit('automatic')}", "I will continue")
+            direct = await AgentRoom.open(guest.person, "scout")
+            await start_command(service, direct, "old-server")
             timed = await service.open_chat("timed")
             await ask(timed, "sh echo ran >>timed\nerror Your credit balance is too low", "!retry")
             await ask(timed, "!retry in 2h", "will run again")
@@ -236,6 +276,10 @@ async def test_waiting_retries_cross_both_ways(release, shell):
         service.install(directory)
         with run_unit(shell):
             await ask(service.chats["stopped"], "!stop", "Canceled by")
+            assert not service.is_running("old-server")
+            await ask(direct, "!status", "No open requests")
+            await ask(guest, "@scout !stop", "no open request")
+            await ask(guest, "@scout !status", "waiting for an automatic retry")
             await service.continue_now("automatic", RETRY_DUE)
             await service.continue_now("timed", DUE)
             await leave_continuations(service, ["rolled-back", "cancelled"])
@@ -243,12 +287,17 @@ async def test_waiting_retries_cross_both_ways(release, shell):
                 lambda: service.query(f"SELECT ({WAITING}) = 3"), WAIT_S, "retries"
             )
             await ask(service.chats["cancelled"], "!stop", "Canceled by")
+            await start_command(service, direct, "new-server")
+            await ask(direct, "!status", "the command `new-server`")
 
         roll_back(shell, release)
         service.install(directory)
         with run_unit(shell):
             await service.chats["rolled-back"].sees("because Corral was rolled back")
             await service.wait_for_open_jobs(0)
+            await owner.sees("because Corral was rolled back")
+            assert not service.is_running("new-server")
+            await ask(direct, "show history", "started old-server\nstarted new-server")
             assert service.count_runs("rolled-back") == 1
             await service.chats["rolled-back"].say("!retry")
             await wait.until_true(
