@@ -203,6 +203,13 @@ async def test_a_conversation_takes_only_its_session_into_its_directory(agent, b
         with shell.up("--isolate", *options):
             assert await rooms["bob"].tell("later") == "oldbob,later"
             await rooms["bob"].say("RUN{{touch made}} THEN{{ran it}}", "ran it")
+            shell.run("backup", f"--dir={base}", f"{lab.home}/backup")
         (made,) = base.glob("homes/scout.people/person-*/*/made")
         assert made.parent.name == "work"
         assert subprocess.call(["grep", "-rq", "oldada", made.parents[1]]) == 1
+        base.rename(lab.home / "lost")
+        restored = f"--dir={lab.home}/restored"
+        shell.run("restore", restored, f"{lab.home}/backup")
+        with shell.up("--isolate", restored, *options[1:]):
+            rooms["bob"].person.since = None
+            assert await rooms["bob"].tell("again") == "oldbob,later,again"

@@ -3,11 +3,13 @@
 import contextlib
 import json
 import sqlite3
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from corral.local import shared_identity
+from corral.local.backups.relocation import relocate_homes
 from corral.local.config import sandboxes
 from tests.harness.agents.lab import write
 from tests.unit.local.test_isolation import start as start  # noqa: PLC0414
@@ -82,3 +84,18 @@ def test_the_start_says_what_people_share(configure, tmp_path, capsys):
     said = announce(f"{allow(ADA, BOB)} --isolate --shared-project=a=~/shop {hook}")
     assert f"influence each other through: {tmp_path}/shop." in said
     assert "The webhook ci shares the conversation and the home" in said
+
+
+def test_sessions_follow_a_restore_but_no_link_out_of_their_home(tmp_path):
+    homes = tmp_path / "homes"
+    write(path := homes / "scout.people/person-1/home/.codex/state_5.sqlite", "")
+    write(outside := tmp_path / "outside/.gemini/tmp/a/.project_root", "/old/work")
+    write(marker := path.parents[1] / ".gemini/tmp/a/.project_root", "/old/work")
+    (marker.parents[1] / "b").symlink_to(outside.parent)
+    write(homes / "scout.people/earlier/.codex/state_5.sqlite", "damaged" * 99)
+    (homes / "scout.people/earlier/home").symlink_to(tmp_path / "outside")
+    with contextlib.closing(sqlite3.connect(path)) as index:
+        index.execute("CREATE TABLE threads AS SELECT '/old/a' AS rollout_path, '/older' AS cwd")
+        assert relocate_homes(Path("/old"), tmp_path) == [homes / "scout.people/earlier"]
+        assert index.execute("SELECT * FROM threads").fetchall() == [(f"{tmp_path}/a", "/older")]
+    assert (marker.read_text(), outside.read_text()) == (f"{tmp_path}/work", "/old/work")

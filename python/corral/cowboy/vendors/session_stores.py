@@ -13,8 +13,8 @@ from pathlib import Path
 
 from corral.core.sqlfiles import load_sql
 
-SQL = load_sql("corral.cowboy", "sql/opencode.sql")
-_MARKER = ".project_root"
+SQL = load_sql("corral.cowboy", "sql/session_stores.sql")
+GEMINI_MARKER = ".project_root"
 
 
 def copy_gemini_session(origin: Path, target: Path, session_id: str, directory: str) -> None:
@@ -24,13 +24,13 @@ def copy_gemini_session(origin: Path, target: Path, session_id: str, directory: 
         data = file.read_bytes()
         if session_id.encode() not in data:
             continue
-        root = os.fsencode(directory) or (file.parents[1] / _MARKER).read_bytes().strip()
+        root = os.fsencode(directory) or (file.parents[1] / GEMINI_MARKER).read_bytes().strip()
         markers = [
-            path for path in target.glob(f"*/{_MARKER}") if path.read_bytes().strip() == root
+            path for path in target.glob(f"*/{GEMINI_MARKER}") if path.read_bytes().strip() == root
         ]
         folder = markers[0].parent if markers else target / hashlib.sha256(root).hexdigest()[:16]
         (folder / "chats").mkdir(parents=True, exist_ok=True)
-        for path, content in ((folder / _MARKER, root), (folder / "chats" / file.name, data)):
+        for path, content in ((folder / GEMINI_MARKER, root), (folder / "chats" / file.name, data)):
             with path.open("wb") as copy:
                 copy.write(content)
                 copy.flush()
@@ -59,8 +59,8 @@ def _copy_rows(old: sqlite3.Connection, new: sqlite3.Connection, ids: dict[str, 
     for kind, name, definition in old.execute(SQL["definitions"]).fetchall():
         if is_new and kind in ("table", "index"):
             new.execute(definition)
-        known = _list_columns(new, name)
-        columns = [column for column in _list_columns(old, name) if column in known]
+        known = list_columns(new, name)
+        columns = [column for column in list_columns(old, name) if column in known]
         if condition := _choose_rows(name, columns, is_new=is_new):
             names = {"table": _quote(name), "columns": ", ".join(map(_quote, columns))}
             rows = old.execute(SQL["read_rows"].format(condition=condition, **names), ids)
@@ -79,7 +79,7 @@ def _choose_rows(table: str, columns: list[str], *, is_new: bool) -> str:
     return "true" if is_new and columns and "migration" in table else ""
 
 
-def _list_columns(database: sqlite3.Connection, table: str) -> list[str]:
+def list_columns(database: sqlite3.Connection, table: str) -> list[str]:
     return [name for (name,) in database.execute(SQL["columns"], [table])]
 
 

@@ -2,15 +2,12 @@
 
 import asyncio
 import grp
-import json
 import os
 import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
-from urllib.parse import quote
 
 from corral.backup import archive, synapse
 from corral.backup.manifest import Manifest
@@ -18,20 +15,17 @@ from corral.backup.paths import DEPLOYMENT
 from corral.backup.restore import RestoreRun, verify_backup
 from corral.core import files
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
-from corral.cowboy.vendors.claude import LOCAL_RULES
 from corral.local import stores
+from corral.local.backups import relocation
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.backups.outside import list_unusable
-from corral.local.config.edited import list_edited
 from corral.local.config.file import FILE_NAME
-from corral.local.servers import config_files, folder_names
+from corral.local.servers import folder_names
 from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.redis import check_socket_path, write_private
 from corral.local.stack import lifecycle, location
 from corral.local.stack.bridge import create_databases
 
-DESCRIPTIONS: Final = ("corral.toml", ".corral.toml.generated", "agent.json")
-CLONE_SETTINGS: Final = (".git/config", LOCAL_RULES)
 Tell = Callable[[str], None]
 
 
@@ -50,8 +44,11 @@ def restore(directory: Path, source: Path, tell: Tell, *, replace: bool) -> None
             archive.unpack(source / DEPLOYMENT / FILES, directory)
         except OSError as error:
             raise StorageError(f"{error.filename or directory}: {error.strerror}") from error
-        _relocate_files(original.directory, directory)
-        _relocate_clones(LocalHost.of(original).agent_folder, host.agent_folder)
+        relocation.relocate_files(original.directory, directory)
+        relocation.relocate_clones(LocalHost.of(original).agent_folder, host.agent_folder)
+        for home in relocation.relocate_homes(original.directory, directory):
+            tell(f"warning: the sessions in {home} may open only in {original.directory}")
+            tell("  restore the backup there, or check that bubblewrap works and restore it again")
         run = RestoreRun(
             host, source, tell, _adopt(manifest, host), replace=False, server=host.synapse
         )
@@ -138,57 +135,3 @@ def _restore_stores(host: LocalHost, run: RestoreRun) -> None:
         if run.server is not None:
             run.server.restore(run.source / synapse.PART, replace=False)
             run.tell(f"{synapse.PART}: database, signing key and uploads restored")
-
-
-def _relocate_files(old: Path, new: Path) -> None:
-    """A start generates its files again, except those that the user wrote or edited."""
-    if old == new:
-        return
-    # Without its closing quote, the string also matches the paths below the folder.
-    before = json.dumps(f"{old}/", ensure_ascii=False).removesuffix('"')
-    after = json.dumps(f"{new}/", ensure_ascii=False).removesuffix('"')
-    for name in DESCRIPTIONS:
-        if (path := new / name).exists():
-            write_private(path, files.read_text(path).replace(before, after))
-    for path in list_edited(new):
-        for version in (path, config_files.locate_copy(path)):
-            config = _relocate(json.loads(files.read_text(version)), old, new)
-            # The edited file stays different from its copy, even if the edit was only cosmetic.
-            ending = "\n\n" if version == path else "\n"
-            write_private(version, json.dumps(config, indent=2) + ending)
-
-
-def _relocate_clones(old: Path, new: Path) -> None:
-    """A clone's `core.hooksPath` and deny rules can name its path, and would stop applying."""
-    old = Path(os.path.realpath(old))
-    new = new.resolve()
-    if old == new:
-        return
-    for name in CLONE_SETTINGS:
-        is_json = name == LOCAL_RULES
-        before = _escape_state_folder(old, is_json=is_json)
-        after = _escape_state_folder(new, is_json=is_json)
-        for path in new.glob(f"state/*/channels/checkouts-*/*/*/{name}"):
-            # The agent may have put a link there.
-            if os.path.realpath(path) == str(path) and path.is_file():
-                path.chmod(path.stat().st_mode | 0o600)
-                path.write_bytes(path.read_bytes().replace(before, after))
-
-
-def _escape_state_folder(folder: Path, *, is_json: bool) -> bytes:
-    """Spell the path as it appears between quotes, in a JSON file or in git's configuration."""
-    quoted = json.dumps(f"{folder}/state/", ensure_ascii=is_json)
-    return os.fsencode(quoted[1:-1])
-
-
-def _relocate(value: Any, old: Path, new: Path) -> Any:
-    """Return a JSON value whose paths and Unix socket URLs name `new` in place of `old`."""
-    if isinstance(value, dict):
-        return {key: _relocate(item, old, new) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_relocate(item, old, new) for item in value]
-    if isinstance(value, str) and value.startswith("unix:"):
-        return value.replace(quote(f"{old}/"), quote(f"{new}/"), 1)
-    if isinstance(value, str) and f"{value}/".startswith(f"{old}/"):
-        return f"{new}{value.removeprefix(str(old))}"
-    return value

@@ -9,7 +9,6 @@ import argparse
 import copy
 import os
 import re
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -40,6 +39,7 @@ from corral.local.config import (
 )
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
+from corral.local.notes import print_note
 from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, own_agent
@@ -88,7 +88,7 @@ class ConfigFile:
         else:
             return cls.read(path)
         if may_use_copy and (directory / COPY_NAME).exists():
-            _note(f"warning: {path} {problem}; using its settings of the last start ({hint})")
+            print_note(f"warning: {path} {problem}; using its settings of the last start ({hint})")
             return cls(path, cls.read(directory / COPY_NAME).tables, is_copy=True)
         raise ConfigError(f"{path}, which describes this deployment, {problem}", hint=hint)
 
@@ -159,7 +159,7 @@ class Configuration:
         gone = [path for path in saved_files if not os.access(path, os.F_OK)]
         for key, entries, problem in (("env", unset, "is not set"), ("env_files", gone, "is gone")):
             for entry in entries:
-                _note(
+                print_note(
                     f"warning: agents.{name}.{key}: {entry} {problem}, so this start runs without "
                     f"it; to remove it, edit {self.file.path}"
                 )
@@ -183,7 +183,7 @@ class Configuration:
                 name, agent.runner, bridge, is_exposed=not agent.sandbox
             )
             for risk in risks:
-                _note(f"warning: {risk.check}: {risk.text}\n  {risk.hint}")
+                print_note(f"warning: {risk.check}: {risk.text}", risk.hint)
             try:
                 if self._needs_work_folder(name):
                     replace(agent, directory="/").check()  # `store` creates its folder later
@@ -196,7 +196,7 @@ class Configuration:
             except (CorralError, OSError) as error:
                 is_other_agent = names_agent and name != self.program_agent
                 if only_warn or (is_other_agent and _list_unset(agent)):
-                    _note(f"warning: agent {name}: {error}")
+                    print_note(*f"warning: agent {name}: {error}".split("\n  "))
                     continue
                 if isinstance(error, CorralError):
                     error.message = f"agents.{name}: {error.message}"
@@ -210,7 +210,7 @@ class Configuration:
         for service in description.SERVICE_TABLES:
             for key, path in paths.list_paths(service, getattr(self.description, service) or {}):
                 if Path(path) not in created and not os.access(path, os.F_OK):
-                    _note(f"warning: {key}: {path} does not exist, or you cannot reach it")
+                    print_note(f"warning: {key}: {path} does not exist, or you cannot reach it")
 
     def _needs_work_folder(self, name: str) -> bool:
         """The default folder is created once. An empty one must not replace one that has moved."""
@@ -237,7 +237,7 @@ class Configuration:
             hand_edits.delete_record(self.directory)
         hand_edits.record_flag_lists(self.directory, self.flag_lists)
         if not save and self.stored != self.tables:
-            _note(f"these options apply to this start only; --save writes them to {path}")
+            print_note(f"these options apply to this start only; --save writes them to {path}")
         self._record_file_in_use(save=save)
 
     def _record_file_in_use(self, *, save: bool) -> None:
@@ -293,9 +293,9 @@ def configure(
         sandbox_tools.add_tools(table, local.values(), [given.dir, *writable], readable)
     for other, table in tables.get("agents", {}).items():
         if getattr(given, "isolate", None) and not table.get("isolate"):
-            _note(f"warning: --isolate applies to {name}; the agent {other} is not isolated")
+            print_note(f"warning: --isolate applies to {name}; the agent {other} is not isolated")
         elif getattr(given, "sandbox", None) and not agents.has_sandbox(table):
-            _note(f"warning: --sandbox applies to {name}; the agent {other} has no sandbox")
+            print_note(f"warning: --sandbox applies to {name}; the agent {other} has no sandbox")
     lists = {f"agents.{name}.{key}": entries for key, entries in flags.read_lists(given).items()}
     if given.allow:
         lists["bridge.allowed_senders"] = given.allow
@@ -337,7 +337,7 @@ def _patch_agent(
     if table and agents.has_sandbox(old) and (program or not agents.has_sandbox(table)):
         table |= {key: old[key] for key in own_agent.SANDBOX_KEYS if key in old}
         if given.sandbox is None and not getattr(given, "isolate", None):
-            _note("the agent keeps its sandbox; --no-sandbox ends it")
+            print_note("the agent keeps its sandbox; --no-sandbox ends it")
     named = flags.patch_settings(table, given, merges=amends or not file.generated)
     if "allowed_hosts" in named and (file.generated or not amends):  # otherwise `_combine` does it
         _keep_saved_hosts(old, table, name, file.path, given.dir)
@@ -347,7 +347,7 @@ def _patch_agent(
         named.add("working_directory")
     kept = [key for key in table if key not in named]
     if program and kept:
-        _note(f"agents.{name} keeps {', '.join(kept)} from {file.path}")
+        print_note(f"agents.{name} keeps {', '.join(kept)} from {file.path}")
     return table
 
 
@@ -358,7 +358,7 @@ def _keep_saved_hosts(old: Tables, table: Tables, name: str, path: Path, directo
     named = [*from_flags, *table["allowed_hosts"]]
     if kept := [host for host in old.get("allowed_hosts", ()) if host not in named]:
         table["allowed_hosts"] += kept
-        _note(f"{setting} keeps {', '.join(kept)}; to remove an entry, edit {path}")
+        print_note(f"{setting} keeps {', '.join(kept)}; to remove an entry, edit {path}")
 
 
 def _patch_matrix_tables(
@@ -477,14 +477,14 @@ def _save(file: ConfigFile, tables: Tables, directory: Path, *, is_exposed: bool
         if any(comment not in text for comment in re.findall(r"#.*", old)):
             previous = directory / f"{FILE_NAME}.old" if is_exposed else Path(f"{path}.old")
             write_private(previous, old)
-            _note(f"some comments are kept only in {previous}")
+            print_note(f"some comments are kept only in {previous}")
         if is_exposed and not is_new:
             _overwrite(path, text)
         else:
             write_private(path.resolve(), text)
     except OSError as error:
         raise ConfigError(f"cannot write {path}: {error.strerror}") from None
-    _note(f"saved {path}")
+    print_note(f"saved {path}")
 
 
 def _overwrite(path: Path, text: str) -> None:
@@ -514,7 +514,3 @@ def _naming_file(path: Path) -> Iterator[None]:
         yield
     except ConfigError as error:
         raise ConfigError(error.message, hint=f"in {path}") from None
-
-
-def _note(message: str) -> None:
-    print(f"up: {message}", file=sys.stderr, flush=True)

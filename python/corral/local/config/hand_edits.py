@@ -2,7 +2,6 @@
 
 import json
 import os
-import sys
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -13,6 +12,7 @@ from corral.core.text import printable
 from corral.local import terminal
 from corral.local.config.paths import locate
 from corral.local.config.toml_text import Tables
+from corral.local.notes import print_note
 from corral.local.servers.redis import write_private
 
 RECORD_NAME: Final = "flag-lists.json"
@@ -75,14 +75,14 @@ def keep_added_entries(
 
         entries = wanted + added
         if unknown:
-            _note(
+            print_note(
                 f"warning: {setting} keeps {_join(unknown)}, which you or an earlier release "
                 f"saved; to remove an entry, edit {path}"
             )
         if known := [entry for entry in added if entry not in unknown]:
-            _note(f"{setting} keeps {_join(known)}; to remove an entry, edit {path}")
+            print_note(f"{setting} keeps {_join(known)}; to remove an entry, edit {path}")
         if removed := [entry for entry in before if entry not in entries]:
-            _note(f"{setting} no longer has {_join(removed)}")
+            print_note(f"{setting} no longer has {_join(removed)}")
         elif added:
             # Nothing is removed, so the file's order stays.
             entries = before + [entry for entry in wanted if entry not in before]
@@ -122,7 +122,7 @@ def leave_out(
     problem = f"agents.{agent}: {', '.join(keys)} {reason}"
     if saved_to:
         raise ConfigError(problem, hint=f"{saved_to} is unchanged; remove that there, and repeat")
-    _note(f"warning: {problem}; this start leaves that out")
+    print_note(f"warning: {problem}; this start leaves that out")
     for key in keys:
         del table[key]
 
@@ -147,7 +147,3 @@ def _find_spelling(entry: str, written: Sequence[Any], folder: Path) -> str:
 
 def _is_same_path(written: object, path: str, folder: Path) -> bool:
     return isinstance(written, str) and locate(written, folder) == path
-
-
-def _note(message: str) -> None:
-    print(f"up: {message}", file=sys.stderr, flush=True)

@@ -4,7 +4,6 @@ import contextlib
 import json
 import os
 import sqlite3
-import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -13,7 +12,6 @@ from typing import Any, Final
 from corral.core import files
 from corral.core.errors import ConfigError, CorralError
 from corral.core.sqlfiles import load_sql
-from corral.core.text import printable
 from corral.cowboy import strictjson
 from corral.cowboy.runner.directories import make_private, write_durably
 from corral.cowboy.runner.network.plan import LOGIN_SUFFIX
@@ -23,6 +21,7 @@ from corral.gateway import domain
 from corral.local import shared_identity
 from corral.local.config import accounts
 from corral.local.config.description import USER, Description
+from corral.local.notes import print_note
 from corral.local.stack import invitations
 from corral.local.stack.bridge import PERSON
 from corral.local.stack.gateway import CLIENT
@@ -78,7 +77,7 @@ def store_homes(name: str, plan: SandboxPlan, homes: HomesPlan) -> None:
         for target in (plan.home, homes.common):
             shared_identity.copy_identity(plan, aside, target)
         files.sync_folder(plan.home.parent)
-        _note(
+        print_note(
             f"several people could write {name}'s home, so nobody inherits it; it is in {aside}",
             "The presets' conversations take their sessions along. Repeat any login.",
             f"Check {plan.workplaces[0]} for settings and hooks that others have left.",
@@ -105,7 +104,7 @@ def announce_homes(name: str, agent: OwnAgent, homes: HomesPlan, bridge: Mapping
             lines.append(f"The webhook {hook} shares the conversation and the home of {room}.")
     if not agent.isolate:
         lines.append("The homes stay apart, although isolate is now off.")
-    _note(f"{name} has a home for each person, group room and webhook", *lines)
+    print_note(f"{name} has a home for each person, group room and webhook", *lines)
 
 
 def _read_record(folder: Path) -> Record | None:
@@ -183,7 +182,3 @@ def _find_scripts(agent: OwnAgent) -> dict[str, Path]:
         if is_path and path.is_relative_to(agent.directory) and os.path.isfile(path):  # noqa: PTH113
             scripts[word] = path
     return scripts
-
-
-def _note(*lines: str) -> None:
-    print("up: " + "\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)

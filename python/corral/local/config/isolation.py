@@ -3,7 +3,6 @@
 import contextlib
 import os
 import shlex
-import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +13,6 @@ from typing import Final
 from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.http import proxies
-from corral.core.text import printable
 from corral.cowboy.providers import PROVIDERS
 from corral.cowboy.redaction import LOGIN_FILES, Secrets
 from corral.cowboy.runner.acp.tools import mcp
@@ -26,6 +24,7 @@ from corral.cowboy.runner.sandbox.system_files import SSH_KEY
 from corral.cowboy.vendors.registry import find_command_vendor
 from corral.local import hints
 from corral.local.config import git_servers, key_copies
+from corral.local.notes import print_note
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 
 DAY_S: Final = 86_400
@@ -69,7 +68,7 @@ def _list_git_servers(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) 
             if not git_servers.is_changeable(path, variables, sandboxes):
                 trusted += servers
             elif missing := [str(server) for server in servers if server not in listed]:
-                _note(
+                print_note(
                     f"warning: an agent can change the remotes of {project}, so {name} does not "
                     f"get {', '.join(missing)} from them; if that is right, add --allow-host"
                 )
@@ -102,7 +101,7 @@ def announce_limits(name: str, agent: OwnAgent, directory: Path) -> None:
         lines.append(f"It has no key. To let it reach its vendor with a login: {command} --login")
     if readable := list(_list_readable_secrets(agent, reach, variables)):
         lines.append(f"It can still read: {'; '.join(readable)}.")
-    _note(f"{name} is isolated", *lines)
+    print_note(f"{name} is isolated", *lines)
 
 
 def _list_readable_secrets(
@@ -142,7 +141,3 @@ def check_refusals(name: str, plan: SandboxPlan) -> list[Finding]:
     top = ", ".join(f"{host} ({count})" for host, count in counts.most_common(refusals.SHOWN_MAX))
     hint = f"to allow a host, add it to agents.{name}.allowed_hosts, and restart"
     return [warning(f"egress {name}", "egress_denied", f"denied in 24 hours: {top}", hint)]
-
-
-def _note(*lines: str) -> None:
-    print("up: " + "\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)

@@ -1,11 +1,9 @@
 """`--unattended`: the ordinary settings that it stands for, and what a start says about them."""
 
-import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.core.errors import UsageError
-from corral.core.text import printable
 from corral.cowboy.runner.acp.markdown import format_duration
 from corral.cowboy.vendors.default import Freedom, Vendor
 from corral.cowboy.vendors.modes import find_freedom
@@ -13,6 +11,7 @@ from corral.cowboy.vendors.registry import find_command_vendor, find_vendor
 from corral.local.config import agents
 from corral.local.config.expanded_presets import find_preset, read_preset
 from corral.local.config.toml_text import Tables
+from corral.local.notes import print_note
 from corral.local.stack.own_agent import OwnAgent
 
 TURN_TIMEOUT_S: Final = 8 * 3600
@@ -56,7 +55,7 @@ def announce_freedom(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> N
     runner = agent.runner
     if not (agent.isolate and "auto_continue" in runner):
         return
-    lines = [f"up: {name} works unattended", _describe_approvals(runner)]
+    lines = [f"{name} works unattended", _describe_approvals(runner)]
     turn = f"A turn may take {format_duration(agent.turn_timeout_s)}"
     if not runner["auto_continue"]:
         lines.append(f"{turn}. With auto_continue = false, a failure waits for a person.")
@@ -76,7 +75,7 @@ def announce_freedom(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> N
         jobs.append("schedules made in a chat")
         lines.append(f"These get the same rights: {', '.join(jobs)}.")
     lines.append("No budget stops a running turn, so set a spend limit at your provider.")
-    print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)
+    print_note(*lines)
 
 
 def _describe_approvals(runner: Mapping[str, Any]) -> str:

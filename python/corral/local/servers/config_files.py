@@ -6,12 +6,12 @@ copy has been edited.
 
 import json
 import os
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from corral.core import files
+from corral.local.notes import print_note
 from corral.local.servers.redis import write_private
 
 
@@ -37,16 +37,18 @@ def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
     current = path.read_bytes() if path.exists() else text.encode()
     if current != text.encode():
         if edited(path):
-            _note(f"keeping your edited {path}; delete it to generate it again")
+            print_note(f"keeping your edited {path}; delete it to generate it again")
             if copy.read_bytes() != text.encode():
                 write_private(Path(f"{path}.proposed"), text)
-                _note(f"warning: the new options are NOT applied; merge them from {path}.proposed")
+                print_note(
+                    f"warning: the new options are NOT applied; merge them from {path}.proposed"
+                )
             return files.read_config(path)
         if not current:
-            _note(f"warning: {path} is empty, and is generated again, without any edits")
+            print_note(f"warning: {path} is empty, and is generated again, without any edits")
         elif not copy.exists():  # from an older release: it may name programs that moved
             path.replace(f"{path}.old")
-            _note(f"regenerating {path}; the previous file is kept as {path.name}.old")
+            print_note(f"regenerating {path}; the previous file is kept as {path.name}.old")
     write_generated(path, text)
     return dict(config)
 
@@ -67,7 +69,3 @@ def hand_over(path: Path) -> None:
 
 def locate_copy(path: Path) -> Path:
     return path.with_name(f".{path.name}.generated")
-
-
-def _note(message: str) -> None:
-    print(f"up: {message}", file=sys.stderr, flush=True)

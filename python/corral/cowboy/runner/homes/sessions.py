@@ -4,6 +4,7 @@ import errno
 import os
 import re
 import subprocess
+import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -11,7 +12,7 @@ from typing import Final
 from corral.cowboy.runner.handoff import session_copy
 from corral.cowboy.runner.plan import AcpPlan, ExecPlan
 from corral.cowboy.runner.python_command import build_python_command
-from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
+from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from corral.cowboy.vendors.registry import VENDORS, find_command_vendor
 from corral.cowboy.vendors.session_files import SESSION_ID
 
@@ -62,6 +63,16 @@ def carry_stored_session(
             shown = root if origin == sandbox.plan.user_home else origin
             arguments = [vendor.keyword, root, target, session_id, directory or ""]
             _run_script(sandbox, "corral.cowboy.vendors.session_stores", [shown], arguments)
+
+
+def relocate_sessions(home: Path, old: Path, new: Path) -> None:
+    """Keep the sessions of a home whose deployment has moved. Raises `OSError`."""
+    from corral.cowboy.vendors import session_paths  # a runner needs no SQLite
+
+    if session_paths.list_indexes(home):
+        with tempfile.TemporaryDirectory() as scratch:
+            plan = SandboxPlan(home=Path(scratch, "home"), user_home=Path.home(), writable=(home,))
+            _run_script(Sandbox(plan), session_paths.__name__, [], [home, old, new])
 
 
 def _run_script(

@@ -1,4 +1,4 @@
--- Copy a session between two databases of opencode. See vendors/session_stores.py.
+-- The agents' own databases. See session_stores.py and session_paths.py in vendors/.
 
 -- name: begin
 BEGIN IMMEDIATE;
@@ -20,3 +20,7 @@ INSERT OR IGNORE INTO {table} ({columns}) VALUES ({values});
 
 -- name: move
 UPDATE session SET directory = ? WHERE id = ?;
+
+-- name: replace_prefix
+UPDATE {table} SET {column} = :new || substr({column}, length(:old) + 1)
+WHERE substr({column}, 1, length(:old)) = :old;
