@@ -196,7 +196,7 @@ class Configuration:
             except (CorralError, OSError) as error:
                 is_other_agent = names_agent and name != self.program_agent
                 if only_warn or (is_other_agent and _list_unset(agent)):
-                    print_note(*f"warning: agent {name}: {error}".split("\n  "))
+                    print_note(f"warning: agent {name}: {error}")
                     continue
                 if isinstance(error, CorralError):
                     error.message = f"agents.{name}: {error.message}"

@@ -48,7 +48,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--preset", choices=sorted(presets.load()), help="run this coding agent")
     add("--permissions", choices=["ask", "deny", "allow"], help="for ACP tool calls (default: ask)")
     add("--mode", metavar="NAME", help="the ACP agent's mode, such as Claude's auto")
-    add("--auto-continue", action="store_true", help="continue after a usage limit or a kill")
+    add("--auto-continue", action="store_true", help="continue after a limit, outage or kill")
     add(
         "--unattended",
         action="store_true",
