@@ -5,10 +5,20 @@ import re
 import pytest
 
 from corral.cowboy.runner.acp.crashpoints import HOSTS_GRANTED
+from corral.cowboy.runner.homes.registry import CARRIED
 from corral.cowboy.runner.network.plan import NetworkPlan
+from corral.cowboy.runner.sandbox.confinement import HomesPlan
 from corral.local.servers.wait import until_true
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
-from tests.contract.agents import AgentChannel, confine_runner, house_with, lines, scripted
+from tests.contract.agents import (
+    AgentChannel,
+    confine_runner,
+    house_with,
+    lines,
+    replace_runner,
+    scripted,
+)
+from tests.harness.agents.lab import write
 from tests.harness.armed import alive
 from tests.harness.inbound.boundaries import ACP
 from tests.unit.cowboy.runner.turns.conftest import STUB
@@ -130,3 +140,26 @@ async def test_a_yes_to_a_host_survives_the_runner(tmp_path):
         assert b"Allowed: `docs.example.org`" in (await chat.say(request)).content
         assert (await AgentChannel(house).say(request)).outcome == "input_required"
         assert house.kills() == [HOSTS_GRANTED]
+
+
+async def test_a_session_survives_a_kill_on_its_way_to_a_new_home(tmp_path):
+    earlier = tmp_path / "earlier"
+    for name in (
+        "earlier/file",
+        "owner/file",
+        "all/common/.ssh/key",
+        "all/common/.config/git/config",
+    ):
+        write(tmp_path / name, "")
+    runner = {"kind": "acp", "command": [*STUB, "claude-agent-acp"]}
+    before = runner | {"environment": {"HOME": str(earlier)}}
+    async with house_with(before, {RUNNER: in_turn([CARRIED] * 2)}) as house:
+        await house.start()
+        chat = AgentChannel(house)
+        await chat.say("apricot")
+        homes = HomesPlan(folder=tmp_path / "all", earlier=(earlier,))
+        confine_runner(house, tmp_path / "owner", homes=homes)
+        await replace_runner(house, runner)
+        assert b"apricot" in (await chat.say("show history")).content
+        assert house.kills() == [CARRIED]
+        await assert_one_reply_each(house)

@@ -142,6 +142,19 @@ def start_homeserver(bob):
         Phone(bob, name).call("POST", "/logout", {})
 
 
+def prepare_machine(guest, wheel):
+    """Return the phone of the guest's user."""
+    bob = Guest(guest.machine, "bob")
+    install_wheel(bob, wheel)
+    start_homeserver(bob)
+    phone = Phone(guest, "me")
+    guest.run_as_root(f"systemctl start user@{UID}")
+    guest.enable_lingering()
+    guest.run(f"mkdir clone; umask 077; echo {PASSWORD} >password")
+    guest.folder += "/clone"
+    return phone
+
+
 def run_trial(guest):
     printed = guest.run(
         "rm -f trial.log; corral up --bridge -- rev >trial.log 2>&1 & "
@@ -158,10 +171,14 @@ def install_service(guest, phone):
     return re.search("Deployment: (.*)", printed)[1]
 
 
-def leave_work(guest, phone, directory):
+def create_project(guest):
     source = shlex.quote((ROOT / unpushed_work.AGENT).read_text())
     guest.run_as_root(f"umask 022; printf %s {source} >/srv/stub_agent.py")
     guest.run(f"cd; mkdir coder; {unpushed_work.CREATE_PROJECT}")
+
+
+def leave_work(guest, phone, directory):
+    create_project(guest)
     guest.run(f"printf %s {shlex.quote(CODER)} >>{directory}/corral.toml")
     guest.run(f"corral service install --dir {directory}")
     phone.ask("coder", unpushed_work.LEAVE, "left")
@@ -332,15 +349,7 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
     previous = build_release("0.5", tmp_path / "previous")
     new = build(".", tmp_path)
     with start_guest(describe_host([old, previous, new]), session_seed) as guest:
-        bob = Guest(guest.machine, "bob")
-        install_wheel(bob, new)
-        start_homeserver(bob)
-        phone = Phone(guest, "me")
-        guest.run_as_root(f"systemctl start user@{UID}")
-        guest.enable_lingering()
-        guest.run(f"mkdir clone; umask 077; echo {PASSWORD} >password")
-        guest.folder += "/clone"
-
+        phone = prepare_machine(guest, new)
         install_wheel(guest, old)
         run_trial(guest)
         directory = install_service(guest, phone)
@@ -358,7 +367,7 @@ def test_the_service_survives_a_trial_an_upgrade_faults_and_a_roll_back(tmp_path
         restart_now(guest, phone)
         for action in ("restart", "install"):
             restart_from_chat(guest, phone, directory, action)
-        restore_as_another_user(guest, bob)
+        restore_as_another_user(guest, Guest(guest.machine, "bob"))
         uninstall_from_chat(guest, phone)
         roll_back_without_restore(guest, phone, previous, directory)
         install_wheel(guest, new)

@@ -20,7 +20,7 @@ from corral.cowboy.vendors import claude, claude_work, codex
 from corral.local.servers.wait import until_true
 from tests.unit.cowboy.runner.runner_host import WAIT_S
 from tests.unit.cowboy.runner.turns.conftest import STUB
-from tests.unit.cowboy.runner.turns.test_stops import is_alive
+from tests.unit.cowboy.runner.turns.test_stops import WORK, is_alive, stop
 
 CLAUDE = [*STUB, claude.NAME, "0.117.1"]
 CODEX = [*STUB, codex.NAME, "2.14.1"]
@@ -128,8 +128,10 @@ async def test_a_timer_ends_with_its_program_and_no_later_process_revives_it(run
 async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(runner, monkeypatch):
     monkeypatch.setattr(slash_commands, "LIST_WAIT_S", 0)
     await runner.start(command=CODEX, late_output=True)
-    await say(runner, "/goal pass the tests")
-    assert await ask(runner, Action.STOP) == [("goal", "pass the tests", "ended")]
+    await say(runner, "/goal pass the tests", b"bob")
+    await stop(runner, f"sh {WORK}")  # another person's request
+    assert runner.decisions == []
+    assert await ask(runner, Action.STOP, b"bob") == [("goal", "pass the tests", "ended")]
     assert runner.decisions == ["goal-clear"]
     await say(runner, "hello")
     assert runner.decisions == ["goal-clear", "goal-pause"]

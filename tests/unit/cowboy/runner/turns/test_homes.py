@@ -12,7 +12,6 @@ from corral.cowboy.daemon.post_handlers import PostHandlers
 from corral.cowboy.domain import session_id
 from corral.cowboy.runner.acp import retention
 from corral.cowboy.runner.directories import Channel
-from corral.cowboy.runner.homes import registry
 from corral.cowboy.runner.homes.choice import choose_home
 from corral.cowboy.runner.network import apis
 from corral.cowboy.runner.network.plan import NetworkPlan
@@ -78,6 +77,7 @@ def test_only_another_person_changes_a_choice(person):
     assert choose(message(person, room="", group=True), own) == own
     assert choose(message("eve", room=""), own).startswith("conversation")
     assert choose(message(person) | {"sender": b"eve"}, own).startswith("room")
+    assert choose(message("eve", room=person), own).startswith("room")
     room = choose(message(person, "eve"), own)
     assert room.startswith("room")
     assert choose(message(person), room) == choose(message(person), inherited=room) == room
@@ -108,22 +108,15 @@ async def test_a_chat_leaves_its_home_when_somebody_joins(runner, sandbox, tmp_p
 
 
 @pytest.mark.parametrize("origin", ["earlier", "."])  # the second is the user's own home
-async def test_a_conversation_takes_along_only_its_session(
-    origin, runner, sandbox, tmp_path, monkeypatch
-):
-    def fail(_):
-        raise OSError
-
+async def test_a_conversation_takes_along_only_its_session(origin, runner, sandbox, tmp_path):
     for name in ("projects/a/aaaaaaaa.jsonl", "projects/a/bbbbbbbb.jsonl", "settings.json"):
         write(tmp_path / origin / ".claude" / name, "{}")
     write(Channel(runner.channels, "bob").locate_record("session"), "bbbbbbbb")
+    private = {"earlier": [{"session_id": "aaaaaaaa"}]}  # from before the second person came
+    write(Channel(runner.channels, "bob").locate_record("handoff"), private)
     await runner.start(**SHELL)
-    with monkeypatch.context() as patch:
-        patch.setattr(registry, "crashpoint", fail)
-        assert (await runner.prepare("true", **message("bob"))).reason
-    assert (
-        await runner.say("find ~/.claude -type f -printf %f", **message("bob")) == "bbbbbbbb.jsonl"
-    )
+    found = await runner.say("find ~/.claude -type f -printf %f", **message("bob", "eve"))
+    assert found == "bbbbbbbb.jsonl"
 
 
 async def test_a_login_serves_only_the_owner(runner, sandbox, tmp_path):

@@ -9,9 +9,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from corral.cowboy.runner.network import refusals
+from corral.cowboy.runner.network import launch, refusals
 from corral.cowboy.runner.network.hosts import Host
-from corral.cowboy.runner.network.plan import PROXY_PORT, NetworkPlan
+from corral.cowboy.runner.network.plan import PROXY_PORT, Egress, NetworkPlan
 from corral.cowboy.runner.protocol import Clones, ListClones
 from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.cowboy.runner.supervision import processes
@@ -72,7 +72,7 @@ def connect(host):
 async def test_only_the_provider_sees_the_key(runner, isolate, server):
     url = f"http://127.0.0.1:{server.port}/v1"
     variables = {"OPENAI_API_KEY": KEY, "COPY": f"Bearer {KEY}", "OPENAI_BASE_URL": url}
-    variables["HTTPS_PROXY"] = f"http://user:{KEY}x@127.0.0.1:1"
+    variables["HTTPS_PROXY"] = variables["ALL_PROXY"] = f"http://user:{KEY}x@127.0.0.1:1"
     await isolate(
         {"hosts": ("api.openai.com",)}, kind="exec", command=["sh"], environment=variables
     )
@@ -160,6 +160,13 @@ async def test_git_in_a_used_clone_has_no_key(runner, isolate, tmp_path):
     runner.table.handle(ListClones())
     await runner.wait_for(Clones)
     assert (clone / "seen").read_text().startswith("corral-dummy-key")
+
+
+@pytest.mark.parametrize("uses_keys", [False, True])
+def test_the_proxy_of_git_in_a_clone_has_no_key_either(tmp_path, uses_keys):
+    plan, egress = NetworkPlan(records=tmp_path), Egress(uses_keys=uses_keys)
+    started = launch.isolate_command(plan, [], ["git"], {"OPENAI_API_KEY": KEY}, egress)
+    assert (KEY in str(started)) == uses_keys
 
 
 async def test_a_killed_proxy_takes_its_sandbox_along(runner, isolate):
