@@ -15,6 +15,7 @@ from corral.cowboy.quiet import QUIET_REPLY
 from corral.cowboy.runner.acp import pool
 from corral.cowboy.runner.acp.output import late_output
 from corral.cowboy.runner.acp.session import slash_commands
+from corral.cowboy.runner.acp.work import account
 from corral.cowboy.runner.protocol import Finished, Go, Late
 from corral.cowboy.vendors import claude, claude_work, codex
 from corral.local.servers.wait import until_true
@@ -127,9 +128,11 @@ async def test_a_timer_ends_with_its_program_and_no_later_process_revives_it(run
 
 async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(runner, monkeypatch):
     monkeypatch.setattr(slash_commands, "LIST_WAIT_S", 0)
+    monkeypatch.setattr(account, "GOAL_PAUSE_MS", 600_000)
     await runner.start(command=CODEX, late_output=True)
     await say(runner, "/goal pass the tests", b"bob")
     await stop(runner, f"sh {WORK}")  # another person's request
+    await say(runner, "hello")
     assert runner.decisions == []
     assert await ask(runner, Action.STOP, b"bob") == [("goal", "pass the tests", "ended")]
     assert runner.decisions == ["goal-clear"]
