@@ -113,7 +113,7 @@ class Conversation:
         self.stopper = Stopper(self.connection, self.session, self.account)
         self._router = UpdateRouter(self, self._plan_modes, partial(on_activity, self))
         self.channel_name: bytes | None = None  # as its producer knows it
-        self.is_remnant = False  # its program was ended, and only commands remain
+        self.has_only_commands = False  # its program was ended
         self._is_stop_wanted = False  # so its end needs no notice
         self._failures = 0  # of consecutive prompts
         self.changed = asyncio.Event()
@@ -152,7 +152,7 @@ class Conversation:
 
     def has_died(self) -> bool:
         """Whether the agent has exited by itself, or the program behind its adapter has."""
-        if self.is_remnant:
+        if self.has_only_commands:
             return self.has_exited
         has_died = self.connection.has_died()
         self.processes.adopt(self.connection.program.processes)
@@ -381,10 +381,10 @@ class Conversation:
         """A person has asked for its end, or gets another notice, so `close` posts none."""
         self._is_stop_wanted = True
 
-    def become_remnant(self) -> None:
+    def keep_only_commands(self) -> None:
         """End the agent's program, with its subagents and timers. Only its commands go on."""
         self.record.is_open = False  # it belongs to the channel's next process
-        self.is_remnant = True
+        self.has_only_commands = True
         self.late.ignore_updates()
         self.stopper.end_program()
 
@@ -465,7 +465,7 @@ class Conversation:
         await self.connection.close()
         self.late.close(stopped_because)
         self.report_activity()
-        if not self.is_remnant:  # the channel may have a new process by now
+        if not self.has_only_commands:  # the channel may have a new process by now
             self.schedules.close()
             self.workplace.uploads.remove_empty_directories()
 

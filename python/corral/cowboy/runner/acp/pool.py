@@ -217,12 +217,12 @@ class Pool:
             self._set_timer(conversation)
             if self._is_idle(conversation):
                 conversation.workplace.uploads.trim()
-            self._end_doomed(conversation)
+            self._end_deferred(conversation)
 
-    def _end_doomed(self, conversation: Conversation) -> None:
-        doomed = [item for item in conversation.account.items if item.is_doomed]
-        if doomed and conversation.stopper.choose_method(doomed) is not Method.IN_PLACE:
-            self._start_task(self.end_work(conversation, doomed))
+    def _end_deferred(self, conversation: Conversation) -> None:
+        deferred = [item for item in conversation.account.items if item.is_stop_deferred]
+        if deferred and conversation.stopper.choose_method(deferred) is not Method.IN_PLACE:
+            self._start_task(self.end_work(conversation, deferred))
 
     async def end_work(self, conversation: Conversation, chosen: list[Item]) -> dict[Item, Fate]:
         """End some of a conversation's background work, and spare the rest."""
@@ -245,7 +245,7 @@ class Pool:
 
     def _set_aside(self, conversation: Conversation) -> None:
         """Free the session for a new process, while the old one's commands go on."""
-        conversation.become_remnant()
+        conversation.keep_only_commands()
         session = next(key for key, other in self._open.items() if other is conversation)
         self._open[f"{session} {secrets.token_hex(8)}"] = self._open.pop(session)
 
@@ -540,7 +540,7 @@ class Pool:
             self.retire(conversation, f"its limit is {after}; see background_timeout_s")
         else:
             self._set_timer(conversation)
-            self._end_doomed(conversation)
+            self._end_deferred(conversation)
 
     def _on_activity(self, conversation: Conversation) -> None:
         if conversation in self._unclaimed:

@@ -140,7 +140,7 @@ class Stopper:
         return Method.IN_PLACE
 
     async def end_in_place(self, chosen: Collection[Item], *, is_busy: bool) -> dict[Item, Fate]:
-        """What cannot end without other work, or without a request that `is_busy`, is doomed."""
+        """Defer what cannot end without other work, or without a request that `is_busy`."""
         kinds = {item.kind for item in chosen}
         if WorkKind.GOAL in kinds and self._connection.vendor.pursues_goals_alone:
             await self.end_goal()
@@ -155,11 +155,11 @@ class Stopper:
 
         fates = {}
         for item in chosen:
-            item.is_doomed = item.kind in (WorkKind.SUBAGENT, WorkKind.TIMER)
+            item.is_stop_deferred = item.kind in (WorkKind.SUBAGENT, WorkKind.TIMER)
             if item not in self._account.items:
                 fates[item] = Fate.ENDED
             else:
-                fates[item] = Fate.DEFERRED if item.is_doomed else Fate.RUNNING
+                fates[item] = Fate.DEFERRED if item.is_stop_deferred else Fate.RUNNING
         return fates
 
     async def _end_commands(self, items: Collection[Item]) -> None:

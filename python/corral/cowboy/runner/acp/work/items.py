@@ -29,7 +29,7 @@ class Item:
     started_ms: int = field(default_factory=wall_ms)
     key: str = ""  # the vendor's name for it
     call: Call | None = None  # that started it, if a prompt made that call
-    is_doomed: bool = False  # it was stopped, and ends as soon as no other work would end with it
+    is_stop_deferred: bool = False  # it ends as soon as no other work would end with it
     is_session: bool = False  # of a subagent: `session/cancel` takes its key
     # Of a command:
     processes: set[Key] = field(default_factory=set)
