@@ -185,8 +185,8 @@ class Guest:
         assert self.run(READ_SETTINGS) == settings or not keeps_settings
         assert "reply: SAID" in self.run("corral say --agent scout said")
 
-    def roll_back(self, release):
-        self.wait_for_open_jobs(0)
+    def roll_back(self, release, *, waiting_retries):
+        self.wait_for_open_jobs(waiting_retries)
         self.run("systemctl stop a2a-bridge")  # 0.3's would wait for the stopped PostgreSQL
         self.switch(".")
         self.check_release(f"{release}.0", OLD)
@@ -248,7 +248,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
         if has_open_work:
             guest.leave_continuation()
 
-        guest.roll_back(release)
+        guest.roll_back(release, waiting_retries=1 if has_open_work else 0)
         if has_open_work:
             guest.finish_continuation()
         assert guest.count_posts(*words) == [1] * len(words)

@@ -240,6 +240,8 @@ class Machines(RuleBasedStateMachine):
                 return (NOW, 1, "code", 1)
             case "task_known":
                 return ("task", "context")
+            case "polled":
+                return (True,)
             case "ask":
                 return ("task", "context", "question?", HOUR, False, [])
             case "question":
