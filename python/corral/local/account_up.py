@@ -26,6 +26,7 @@ from corral.core.settings import load
 from corral.local import cross_signing
 from corral.local.config import accounts
 from corral.local.config.description import Description
+from corral.local.notes import print_warning
 from corral.local.servers import wait
 from corral.local.servers.redis import write_private
 from corral.local.stack.bridge import BRIDGE, BridgeStack
@@ -89,7 +90,9 @@ async def check_first_start(stack: BridgeStack, *, is_service: bool = False) -> 
     known = _read_record(stack.base)
     url = urlsplit(settings.homeserver_url)
     if url.scheme == "http" and url.hostname not in discovery.LOOPBACK_HOSTS:
-        _warn(f"{settings.homeserver_url} has no HTTPS, so passwords and tokens travel unencrypted")
+        print_warning(
+            f"{settings.homeserver_url} has no HTTPS, so passwords and tokens travel unencrypted"
+        )
     new = [agent for agent in settings.agents.values() if agent.account not in known]
     if is_service and len(new) < len(settings.agents):
         return  # the other accounts must run, and the bridge reports this one
@@ -126,18 +129,20 @@ async def check_logins(stack: BridgeStack, status: Mapping[str, Any], *, is_serv
         error = await _explain_refusal(stack, code, forget_password=is_fatal)
         if is_fatal:
             raise error
-        _warn(f"{error}; messages wait until then")
+        print_warning(f"{error}; messages wait until then")
         return False
     if not is_service and await cross_signing.settle_keys(stack.base):
         await wait_for_invitations(stack.base)
     ready = sorted({*known, *map(str, names)})
     write_private(stack.base / RECORD_FILE, json.dumps({"ready": ready}))
     if "sync_failing" in status.get("warnings", ()):
-        _warn("the homeserver is unavailable; messages wait there, and the bridge keeps trying")
+        print_warning(
+            "the homeserver is unavailable; messages wait there, and the bridge keeps trying"
+        )
         return False
     problems = await list_problems(stack.base)
     for finding in problems:
-        _warn(f"{finding.text} ({finding.hint})")
+        print_warning(f"{finding.text} ({finding.hint})")
     return can_receive(problems)
 
 
@@ -155,7 +160,7 @@ async def list_problems(directory: Path) -> list[Finding]:
 async def warn_of_spellings(stack: BridgeStack) -> None:
     """Print what `check_logins` prints about user ids, for a deployment without accounts."""
     for finding in await _list_misspelled(stack.settings):
-        _warn(f"{finding.text} ({finding.hint})")
+        print_warning(f"{finding.text} ({finding.hint})")
 
 
 async def _list_misspelled(settings: BridgeSettings) -> list[Finding]:
@@ -290,7 +295,3 @@ async def _fetch_json(url: str) -> dict[str, Any]:
     except (aiohttp.ClientError, OSError, ValueError):
         return {}
     return document if isinstance(document, dict) else {}
-
-
-def _warn(message: str) -> None:
-    print(f"up: warning: {message}", file=sys.stderr, flush=True)

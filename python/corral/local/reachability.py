@@ -16,7 +16,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.diagnosis.findings import Finding, is_healthy
 from corral.core.errors import CorralError
 from corral.core.http import proxies
-from corral.core.text import printable
+from corral.local.notes import print_warning
 from corral.local.servers.tether import tethered
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import base_environment
@@ -46,7 +46,7 @@ async def warn_of_unreachable(
         checks += [group.create_task(_check_a2a(target)) for target in targets]
     for check in checks:
         if warning := check.result():
-            print(f"up: warning: {printable(warning)}", file=sys.stderr, flush=True)
+            print_warning(warning)
 
 
 def _list_targets(settings: BridgeSettings, names: Collection[str]) -> list[Target]:

@@ -7,7 +7,6 @@ and its loss stops only that agent (see `stack.daemon_faults`).
 
 import os
 import sqlite3
-import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -21,6 +20,7 @@ from corral.local import hints
 from corral.local.account_up import RECORD_FILE as ACCOUNTS_FILE
 from corral.local.config.file import FILE_NAME as CONFIG_FILE
 from corral.local.config.last_start import find_synapse_database
+from corral.local.notes import print_warning
 from corral.local.servers import config_files, postgres
 from corral.local.servers.redis import write_private
 from corral.local.servers.redis_data import APPEND_ONLY
@@ -116,7 +116,7 @@ def _check_listed(directory: Path) -> None:
         if loss and name in _REPLACEABLE:
             if name == _CERTIFICATE:  # the gateway replaces only a missing one
                 path.unlink(missing_ok=True)
-            print(f"up: warning: {path} {loss}; {_REPLACEABLE[name]}", file=sys.stderr, flush=True)
+            print_warning(f"{path} {loss}; {_REPLACEABLE[name]}")
         elif loss:
             problems.append(f"{path} {loss}")
     if problems:

@@ -1,7 +1,6 @@
 """The command line of `corral up`."""
 
 import argparse
-import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,6 +13,7 @@ from corral.local.config.edited import check_edited
 from corral.local.config.file import ConfigFile, configure
 from corral.local.config.toml_text import Tables
 from corral.local.lookup import Purpose, find_deployment, find_service
+from corral.local.notes import print_warning
 from corral.local.own_path import list_writable
 from corral.local.servers import folder_names
 from corral.local.stack import location, own_agent
@@ -174,7 +174,7 @@ def _check_folder_name(given: argparse.Namespace, file: ConfigFile) -> None:
         folder_names.check_for_synapse(given.dir)
     if ":" in str(given.dir):
         problem = f"{given.dir} has a colon, so agents will not find `cowboy post` on their PATH"
-        print(f"up: warning: {problem}; --dir chooses another place", file=sys.stderr)
+        print_warning(f"{problem}; --dir chooses another place")
 
 
 def _amends(given: argparse.Namespace, file: ConfigFile, purpose: Purpose) -> bool:

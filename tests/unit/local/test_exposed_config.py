@@ -100,3 +100,12 @@ def test_a_file_that_no_mount_protects_is_named(capsys):
     printed = capsys.readouterr().err
     assert f"could create the missing {Path.cwd()}/keys" in printed
     assert f"a sandboxed agent can change {Path.cwd()}/bot.py" in printed
+
+
+def test_a_warning_sends_no_control_character_to_the_terminal(capsys):
+    Path("\x1b[2J.py").touch()
+    FILE.write_text(TEXT + '[agents.bot]\ncommand = ["python3", "\\u001b[2J.py"]\n')
+    start()
+    printed = capsys.readouterr().err
+    assert "\x1b" not in printed
+    assert f"can change {Path.cwd()}/\\x1b[2J.py" in printed

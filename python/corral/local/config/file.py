@@ -39,7 +39,7 @@ from corral.local.config import (
 )
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
-from corral.local.notes import print_note
+from corral.local.notes import print_note, print_warning
 from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, own_agent
@@ -88,7 +88,7 @@ class ConfigFile:
         else:
             return cls.read(path)
         if may_use_copy and (directory / COPY_NAME).exists():
-            print_note(f"warning: {path} {problem}; using its settings of the last start ({hint})")
+            print_warning(f"{path} {problem}; using its settings of the last start ({hint})")
             return cls(path, cls.read(directory / COPY_NAME).tables, is_copy=True)
         raise ConfigError(f"{path}, which describes this deployment, {problem}", hint=hint)
 
@@ -159,8 +159,8 @@ class Configuration:
         gone = [path for path in saved_files if not os.access(path, os.F_OK)]
         for key, entries, problem in (("env", unset, "is not set"), ("env_files", gone, "is gone")):
             for entry in entries:
-                print_note(
-                    f"warning: agents.{name}.{key}: {entry} {problem}, so this start runs without "
+                print_warning(
+                    f"agents.{name}.{key}: {entry} {problem}, so this start runs without "
                     f"it; to remove it, edit {self.file.path}"
                 )
         agent = replace(
@@ -183,7 +183,7 @@ class Configuration:
                 name, agent.runner, bridge, is_exposed=not agent.sandbox
             )
             for risk in risks:
-                print_note(f"warning: {risk.check}: {risk.text}", risk.hint)
+                print_warning(f"{risk.check}: {risk.text}", risk.hint)
             try:
                 if self._needs_work_folder(name):
                     replace(agent, directory="/").check()  # `store` creates its folder later
@@ -196,7 +196,7 @@ class Configuration:
             except (CorralError, OSError) as error:
                 is_other_agent = names_agent and name != self.program_agent
                 if only_warn or (is_other_agent and _list_unset(agent)):
-                    print_note(f"warning: agent {name}: {error}")
+                    print_warning(f"agent {name}: {error}")
                     continue
                 if isinstance(error, CorralError):
                     error.message = f"agents.{name}: {error.message}"
@@ -210,7 +210,7 @@ class Configuration:
         for service in description.SERVICE_TABLES:
             for key, path in paths.list_paths(service, getattr(self.description, service) or {}):
                 if Path(path) not in created and not os.access(path, os.F_OK):
-                    print_note(f"warning: {key}: {path} does not exist, or you cannot reach it")
+                    print_warning(f"{key}: {path} does not exist, or you cannot reach it")
 
     def _needs_work_folder(self, name: str) -> bool:
         """The default folder is created once. An empty one must not replace one that has moved."""
@@ -293,9 +293,9 @@ def configure(
         sandbox_tools.add_tools(table, local.values(), [given.dir, *writable], readable)
     for other, table in tables.get("agents", {}).items():
         if getattr(given, "isolate", None) and not table.get("isolate"):
-            print_note(f"warning: --isolate applies to {name}; the agent {other} is not isolated")
+            print_warning(f"--isolate applies to {name}; the agent {other} is not isolated")
         elif getattr(given, "sandbox", None) and not agents.has_sandbox(table):
-            print_note(f"warning: --sandbox applies to {name}; the agent {other} has no sandbox")
+            print_warning(f"--sandbox applies to {name}; the agent {other} has no sandbox")
     lists = {f"agents.{name}.{key}": entries for key, entries in flags.read_lists(given).items()}
     if given.allow:
         lists["bridge.allowed_senders"] = given.allow

@@ -12,7 +12,7 @@ from corral.core.text import printable
 from corral.local import terminal
 from corral.local.config.paths import locate
 from corral.local.config.toml_text import Tables
-from corral.local.notes import print_note
+from corral.local.notes import print_note, print_warning
 from corral.local.servers.redis import write_private
 
 RECORD_NAME: Final = "flag-lists.json"
@@ -75,8 +75,8 @@ def keep_added_entries(
 
         entries = wanted + added
         if unknown:
-            print_note(
-                f"warning: {setting} keeps {_join(unknown)}, which you or an earlier release "
+            print_warning(
+                f"{setting} keeps {_join(unknown)}, which you or an earlier release "
                 f"saved; to remove an entry, edit {path}"
             )
         if known := [entry for entry in added if entry not in unknown]:
@@ -122,7 +122,7 @@ def leave_out(
     problem = f"agents.{agent}: {', '.join(keys)} {reason}"
     if saved_to:
         raise ConfigError(problem, hint=f"{saved_to} is unchanged; remove that there, and repeat")
-    print_note(f"warning: {problem}; this start leaves that out")
+    print_warning(f"{problem}; this start leaves that out")
     for key in keys:
         del table[key]
 

@@ -24,7 +24,7 @@ from corral.cowboy.runner.sandbox.system_files import SSH_KEY
 from corral.cowboy.vendors.registry import find_command_vendor
 from corral.local import hints
 from corral.local.config import git_servers, key_copies
-from corral.local.notes import print_note
+from corral.local.notes import print_note, print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 
 DAY_S: Final = 86_400
@@ -68,8 +68,8 @@ def _list_git_servers(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) 
             if not git_servers.is_changeable(path, variables, sandboxes):
                 trusted += servers
             elif missing := [str(server) for server in servers if server not in listed]:
-                print_note(
-                    f"warning: an agent can change the remotes of {project}, so {name} does not "
+                print_warning(
+                    f"an agent can change the remotes of {project}, so {name} does not "
                     f"get {', '.join(missing)} from them; if that is right, add --allow-host"
                 )
     return trusted

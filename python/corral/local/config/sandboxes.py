@@ -12,7 +12,6 @@ from typing import Final
 
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError
-from corral.core.text import printable
 from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.acp.workspaces.repository import follow_git_file
 from corral.cowboy.runner.sandbox.confinement import SandboxPlan
@@ -22,6 +21,7 @@ from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local import hints, unit_file
 from corral.local.config import isolation, paths
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
+from corral.local.notes import print_warning
 from corral.local.servers.redis import write_private
 from corral.local.stack import location, trust
 from corral.local.stack.own_agent import OwnAgent
@@ -102,10 +102,10 @@ def announce_sharing(name: str, described: Description, directory: Path) -> None
     elif (folder := _locate_people(name, directory)).exists():
         warning = f"{name} has no sandbox, so its users leave their homes and sessions in {folder}"
         hint = "any of them can have it read those; --isolate keeps them apart"
-        print(f"up: warning: {warning}\n  {hint}", file=sys.stderr)
+        print_warning(warning, hint)
     elif agent.runner["kind"] == "acp" and _admits_several(described.list_allowed(name)):
         warning = f"{name}'s users can read and influence each other's work and approvals"
-        print(f"up: warning: {warning}\n  --isolate keeps them apart", file=sys.stderr)
+        print_warning(warning, "--isolate keeps them apart")
 
 
 def _admits_several(lists: list[set[str]]) -> bool:
@@ -134,7 +134,7 @@ def _select_tools(name: str, agent: OwnAgent, excluded: list[Path]) -> list[Path
         if str(path) not in agent.sandbox_readable:
             warning = f"{path} may hold a secret, so {name}'s sandbox hides it"
             hint = "if it holds none, move it from sandbox_tools to sandbox_readable"
-            print(printable(f"up: warning: {warning}; {hint}"), file=sys.stderr)
+            print_warning(f"{warning}; {hint}")
     return tools
 
 
@@ -171,7 +171,7 @@ def _protect_sources(name: str, agent: OwnAgent) -> list[Path]:
             )
     if is_within(Path(os.path.realpath(agent.directory)), real):
         warning = f"{agent.directory} is the source of clones, so it is read-only in the sandbox"
-        print(f"up: warning: {warning}", file=sys.stderr)
+        print_warning(warning)
         sources.append(Path(agent.directory))
     return sources
 
@@ -187,7 +187,7 @@ def _protect_code(agent: OwnAgent) -> list[Path]:
     for path in writable:
         if path in code:
             warning = f"Corral loads code from {path}, so it is read-only in the sandbox"
-            print(f"up: warning: {warning}", file=sys.stderr)
+            print_warning(warning)
     return [folder for folder in code if is_within(folder, writable)]
 
 
@@ -208,7 +208,7 @@ def _warn_of_unprotected(described: Description) -> None:
     for path in (*_list_public_files(described), *map(Path, _list_secret_files(described))):
         if not os.access(path, os.F_OK) and passes_through(path, writable):
             warning = f"a sandboxed agent could create the missing {path}, which Corral would trust"
-            print(f"up: warning: {warning}; name a file outside its folders", file=sys.stderr)
+            print_warning(f"{warning}; name a file outside its folders")
     for name, agent in agents.items():
         if agent.sandbox or agent.chat:
             continue
@@ -216,7 +216,7 @@ def _warn_of_unprotected(described: Description) -> None:
             path = Path(agent.directory, word)
             if os.path.isfile(path) and passes_through(path, writable):  # noqa: PTH113
                 warning = f"agent {name} has no sandbox, and a sandboxed agent can change {path}"
-                print(f"up: warning: {warning}; move that file", file=sys.stderr)
+                print_warning(f"{warning}; move that file")
 
 
 def _list_secret_files(described: Description) -> Iterator[str]:
@@ -265,7 +265,7 @@ def _name_exposed(path: Path, deployment: Path) -> str:
 def warn_of_hidden(name: str, agent: OwnAgent) -> None:
     if agent.sandbox_plan:
         for finding in visibility.find_hidden(name, _complete_plan(agent)):
-            print(f"up: warning: agent {name}: {finding.text}\n  {finding.hint}", file=sys.stderr)
+            print_warning(f"agent {name}: {finding.text}", finding.hint)
 
 
 def check_stored(directory: Path) -> list[Finding]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core import files
-from corral.local.notes import print_note
+from corral.local.notes import print_note, print_warning
 from corral.local.servers.redis import write_private
 
 
@@ -40,12 +40,10 @@ def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
             print_note(f"keeping your edited {path}; delete it to generate it again")
             if copy.read_bytes() != text.encode():
                 write_private(Path(f"{path}.proposed"), text)
-                print_note(
-                    f"warning: the new options are NOT applied; merge them from {path}.proposed"
-                )
+                print_warning(f"the new options are NOT applied; merge them from {path}.proposed")
             return files.read_config(path)
         if not current:
-            print_note(f"warning: {path} is empty, and is generated again, without any edits")
+            print_warning(f"{path} is empty, and is generated again, without any edits")
         elif not copy.exists():  # from an older release: it may name programs that moved
             path.replace(f"{path}.old")
             print_note(f"regenerating {path}; the previous file is kept as {path.name}.old")

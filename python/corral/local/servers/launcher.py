@@ -18,10 +18,8 @@ def main() -> None:
     program = sys.argv.pop(1)
     defer_garbage_collection()
     for module in modules.split(","):
-        with (
-            contextlib.suppress(ImportError),
-            hide_ca_bundle(),
-        ):  # the program reports the error
+        # The program reports a failed import.
+        with contextlib.suppress(ImportError), hide_ca_bundle():
             importlib.import_module(module)
     if os.read(sys.stdin.fileno(), 1):
         runpy.run_module(program, run_name="__main__", alter_sys=True)

@@ -2,11 +2,10 @@
 
 import asyncio
 import socket
-import sys
 from pathlib import Path
 from typing import Final
 
-from corral.core.text import printable
+from corral.local.notes import print_note, print_warning
 
 VARIABLE: Final = "NOTIFY_SOCKET"
 SOCKET_FILE: Final = "notify"
@@ -29,7 +28,7 @@ async def print_changes(path: Path) -> None:
 def _print_status(message: bytes) -> None:
     for line in message.decode(errors="replace").splitlines():
         if line.startswith("STATUS=@"):  # an account's user id
-            _print(printable(line.removeprefix("STATUS=")))
+            print_note(line.removeprefix("STATUS="))
 
 
 def _bind_privately(channel: socket.socket, path: Path) -> bool:
@@ -39,12 +38,6 @@ def _bind_privately(channel: socket.socket, path: Path) -> bool:
         channel.bind(str(path))
         path.chmod(0o600)
     except OSError as error:
-        _print(
-            f"warning: cannot listen at {path} ({error}); `corral status` shows account problems"
-        )
+        print_warning(f"cannot listen at {path} ({error}); `corral status` shows account problems")
         return False
     return True
-
-
-def _print(text: str) -> None:
-    print(f"up: {text}", file=sys.stderr, flush=True)

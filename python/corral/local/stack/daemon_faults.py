@@ -2,7 +2,6 @@
 
 import asyncio
 import shlex
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -13,6 +12,7 @@ from corral.core.errors import CorralError, GuardError, StorageError
 from corral.core.text import printable
 from corral.cowboy.control_socket import ask
 from corral.local import hints
+from corral.local.notes import print_warning
 from corral.local.servers import wait
 from corral.local.stack.cowboy import CONTROL_TIMEOUT_S, DAEMON, READY_TIMEOUT_S, AgentStack
 from corral.local.stack.crash_loops import read_tail
@@ -102,7 +102,7 @@ async def _warn_of_lost_data(agent: str, socket: Path) -> None:
     for alert in (await _query(socket, "alerts")).get("alerts", ()):
         if alert["text"].startswith(REDIS_LOSSES):
             text = f"agent {agent}: {alert['text']} ({alert['hint']})"
-            print(f"up: warning: {text}", file=sys.stderr, flush=True)
+            print_warning(text)
             return
 
 

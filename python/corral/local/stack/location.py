@@ -7,11 +7,11 @@ one. Releases 0.1 and 0.2 used `.corral`, which is used only once the user has n
 
 import contextlib
 import os
-import sys
 from pathlib import Path
 from typing import Final
 
 from corral.core.errors import ConfigError
+from corral.local.notes import print_warning
 
 UP: Final = "up"
 BRIDGE: Final = "bridge"
@@ -92,7 +92,7 @@ def create(directory: Path) -> None:
     """Create a deployment's directory, which git then ignores. Raises `OSError`."""
     create_private(directory)
     if not _ignore_in_git(directory):
-        _warn(f"add a line with * to {directory / '.gitignore'}, or git may stage secrets")
+        print_warning(f"add a line with * to {directory / '.gitignore'}, or git may stage secrets")
     # `.corral` may hold a deployment of another kind, or an agent's links.
     with contextlib.suppress(OSError):
         if not OLD_PARENT.is_symlink():
@@ -118,11 +118,7 @@ def _ignore_in_git(directory: Path) -> bool:
 
 def warn_if_inside(directory: Path, working_directory: str) -> None:
     if directory.resolve().is_relative_to(Path(working_directory).resolve()):
-        _warn(
+        print_warning(
             f"{directory} is inside the agent's working directory, where a command such as "
             "`git clean -x` deletes it; --dir chooses another place"
         )
-
-
-def _warn(message: str) -> None:
-    print(f"up: warning: {message}", file=sys.stderr, flush=True)

@@ -21,6 +21,7 @@ from corral.cowboy.runner.acp.tools import mcp
 from corral.cowboy.runner.adapter_versions import check_adapter, check_retries
 from corral.cowboy.runner.environment import for_runs, read_variables
 from corral.cowboy.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
+from corral.local.notes import print_warning
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_path, projects
 
@@ -151,11 +152,11 @@ class OwnAgent:
         program = self.runner["command"][0]
         variables = {**self.environment(), **self.runner.get("environment", {})}
         for warning in self._check_optional_parts(variables.get("PATH")):
-            print(f"up: warning: {warning}", file=sys.stderr)
+            print_warning(warning)
         has_rules = Path(program).name == "gemini" and Path(self.directory, "GEMINI.md").exists()
         if has_rules and "GEMINI_CLI_TRUST_WORKSPACE" not in variables:
             warning = "Gemini CLI ignores GEMINI.md unless it trusts this folder"
-            print(f"up: warning: {warning}; --preset gemini makes it do so", file=sys.stderr)
+            print_warning(f"{warning}; --preset gemini makes it do so")
         path = shutil.which(program, path=variables.get("PATH"))
         if not path:
             raise UsageError(
@@ -163,14 +164,14 @@ class OwnAgent:
             )
         if problem := interpreter_problem(path):
             text, hint = problem
-            print(f"up: warning: {text} ({hint})", file=sys.stderr)
+            print_warning(f"{text} ({hint})")
         search_path = variables.get("PATH", os.defpath)
         sandbox = Sandbox(self.sandbox_plan) if self.sandbox_plan else None
         findings = list(check_adapter(self.runner["command"], search_path, sandbox))
         if self.runner.get("auto_continue"):
             findings += check_retries(self.runner["command"], search_path)
         for finding in findings:
-            print(f"up: warning: {finding.text}\n  {finding.hint}", file=sys.stderr)
+            print_warning(finding.text, finding.hint)
         if sandbox:
             sandbox.probe([os.path.abspath(path)], search_path)  # noqa: PTH100
 

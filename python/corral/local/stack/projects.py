@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -11,6 +10,7 @@ from corral.core.errors import ConfigError, UsageError
 from corral.core.system.mounts import is_usable_folder
 from corral.cowboy.runner.acp.workspaces.rights import check_shared_projects, find_denial
 from corral.cowboy.runner.prerequisites import ACCESS_HINT, find_project_problem, is_repository
+from corral.local.notes import print_warning
 
 
 def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict[str, str]]:
@@ -32,13 +32,13 @@ def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict
 def check(projects: Mapping[str, Mapping[str, Any]], search_path: str | None) -> None:
     """Refuse a project that is not there. Missing rights affect only that project's turns."""
     for finding in check_shared_projects(projects):
-        print(f"up: warning: {finding.check}: {finding.text} ({finding.hint})", file=sys.stderr)
+        print_warning(f"{finding.check}: {finding.text} ({finding.hint})")
     for name, project in projects.items():
         is_cloned = project.get("checkout") != "shared"
         problem = find_project_problem(project)
         exists = is_repository if is_cloned else os.path.isdir
         if find_denial(project) and exists(Path(project["path"])):
-            print(f"up: warning: project {name}: {problem} ({ACCESS_HINT})", file=sys.stderr)
+            print_warning(f"project {name}: {problem} ({ACCESS_HINT})")
         elif problem:
             hint = "restore it, or correct its path"
             if find_denial(project):

@@ -6,7 +6,6 @@ each agent is invited once, and no failure here stops the deployment.
 
 import hmac
 import secrets
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
@@ -16,6 +15,7 @@ from urllib.parse import quote
 
 from corral.core import files
 from corral.core.errors import CorralError
+from corral.local.notes import print_warning
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import SERVER_TROUBLE, TROUBLE, MatrixError, Person
 from corral.local.servers.ports import LOOPBACK
@@ -93,7 +93,7 @@ async def _free_alias(person: Person) -> None:
 
 def _warn(error: Exception) -> None:
     message = f"could not set up the room 'Try the bridge': {error}"
-    print(f"up: warning: {message}; invite the agents yourself", file=sys.stderr, flush=True)
+    print_warning(f"{message}; invite the agents yourself")
 
 
 async def find_room(person: Person) -> str | None:
