@@ -53,3 +53,8 @@ def printable(value: object) -> str:
         char if char.isprintable() else char.encode("unicode_escape").decode()
         for char in str(value)
     )
+
+
+def join_paragraphs(*paragraphs: str | None) -> str:
+    """Leave out the empty ones."""
+    return "\n\n".join(filter(None, paragraphs))

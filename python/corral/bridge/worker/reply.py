@@ -44,6 +44,7 @@ from corral.bridge.worker.send_event import (
     request_once,
 )
 from corral.core.crashpoints import crashpoint
+from corral.core.text import join_paragraphs
 from corral.core.wire.a2a import NOTHING_RAN
 
 NOTIFY_AFTER_S = 10.0
@@ -204,11 +205,11 @@ def _first_txn_id(run: JobRun) -> str:
 def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
     """Return None if the reason's own notice says everything."""
     if job.continue_at and reason in {Reason.TASK_INTERRUPTED, Reason.RUN_FAILED}:
-        return _join_paragraphs(job.result, note)
+        return join_paragraphs(job.result, note)
     if reason in {Reason.TASK_INTERRUPTED, Reason.TASK_TIMEOUT} and job.result:
         notice = NOTICES[reason].removesuffix(HOW_TO_RETRY).rstrip()
         offer = HOW_TO_RETRY if job.has_event and not job.held else ""
-        return _join_paragraphs(notice, job.result, note, offer)
+        return join_paragraphs(notice, job.result, note, offer)
     if job.held and reason in RETRYABLE:
         return NOTICES[reason].removesuffix(HOW_TO_RETRY) + note
     if reason not in REASONS_WITH_TEXT:
@@ -219,7 +220,7 @@ def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
     text = job.result
     if not text and reason is Reason.RUN_FAILED:
         text = NOTICES[reason]
-    return _join_paragraphs(text, note, offer)
+    return join_paragraphs(text, note, offer)
 
 
 def _compose_retry_offer(job: Job, reason: Reason) -> str:
@@ -236,10 +237,6 @@ def _compose_retry_offer(job: Job, reason: Reason) -> str:
     if "send !new" in first_line:  # a retry would fail again
         return offer.removesuffix(HOW_TO_RETRY).rstrip()
     return offer
-
-
-def _join_paragraphs(*paragraphs: str | None) -> str:
-    return "\n\n".join(paragraph for paragraph in paragraphs if paragraph)
 
 
 def _address_result(run: JobRun, reason: Reason) -> Place:

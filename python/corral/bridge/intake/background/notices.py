@@ -21,6 +21,7 @@ from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.ports import Problem, Unreachable
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.text import join_paragraphs
 from corral.core.wire.work import Action, Query
 
 KINDS: Final = (
@@ -80,7 +81,7 @@ class WorkNotices:
             _log.warning("background work not stopped", kind=row["kind"], room_id=row["room_id"])
         elif not report.work:
             return None
-        return _join(
+        return join_paragraphs(
             _CAUSES.get(row["kind"]),
             self._format_fates(row, report.work),
             texts.format_silence(report.silent, self.names),
@@ -92,9 +93,9 @@ class WorkNotices:
         report = await self._send_list(row, conversations)
         silence = texts.format_silence(report.silent, self.names)
         if not report.work:
-            return _join(requests, silence)
+            return join_paragraphs(requests, silence)
         listed = texts.format_list(report.work, self.names, lambda work: self._may_read(row, work))
-        return _join("" if requests == NO_REQUESTS else requests, listed, silence)
+        return join_paragraphs("" if requests == NO_REQUESTS else requests, listed, silence)
 
     async def _stop_work(
         self, row: Row, conversations: list[Conversation], usual: str | None
@@ -112,14 +113,14 @@ class WorkNotices:
             if one.ghost in listing.silent and (one.key == speaker.key or not speaker.is_anchored)
         ]
         if not targets:
-            return _join(usual, texts.NOT_YOURS if others else "")
+            return join_paragraphs(usual, texts.NOT_YOURS if others else "")
         if await self._precedes_reply(row):
-            return _join(usual, texts.TOO_EARLY if chosen else "")
+            return join_paragraphs(usual, texts.TOO_EARLY if chosen else "")
 
         targets = list(dict.fromkeys(targets))
         report = await self._send_stop(row, Action.STOP, targets, everyone=everyone)
         has_more = any(work.owner == speaker.user and work not in chosen for work in listing.work)
-        text = _join(
+        text = join_paragraphs(
             self._format_fates(row, report.work),
             texts.format_silence(report.silent, self.names),
             texts.ELSEWHERE if has_more and report.work else "",
@@ -176,7 +177,3 @@ class WorkNotices:
 def _find_speaker(row: Row) -> Speaker:
     key = row["context_key"] or row["room_id"]
     return Speaker(row["sender"], key, rules.is_anchored(key, row["reply_to"], row["thread_root"]))
-
-
-def _join(*paragraphs: str | None) -> str:
-    return "\n\n".join(filter(None, paragraphs))
