@@ -11,7 +11,8 @@ def _send_again() -> None:
     from corral.bridge.worker import submit
 
     async def eager(run, _code):
-        await submit._record_response(run, await submit._send_message(run))
+        card = await run.agents.card(run.job.ghost)
+        await submit._record_response(run, await submit._send_message(run, card))
 
     submit._recover_call = eager
 
