@@ -1,6 +1,6 @@
 # What test_readme_host.py adds to the README's host: a certificate in place of ACME, the secrets,
 # Codex and Claude. The test copies their programs and their scripted model to /opt/agents.
-{ pkgs, ... }:
+{ lib, pkgs, ... }:
 let
   certificate = "/var/lib/tls/certificate.pem";
 in
@@ -44,6 +44,9 @@ in
       sslCertificateKey = "/var/lib/tls/key.pem";
     };
   };
+
+  # On the quarter hour, this would rightly report the self-signed certificate.
+  systemd.services.corral-check-host.startAt = lib.mkForce [ ];
 
   systemd.services.prepare = rec {
     requiredBy = [

@@ -132,6 +132,9 @@ def test_one_message_becomes_a_pushed_branch_overnight(guest):
     assert "Fault" not in posts
     assert guest.count_posts("Fault") == [0]
     assert not json.loads(guest.run("corral messages --attention --json"))["total"]
+    host_faults = guest.run("corral check-host")
+    assert "self-signed" in host_faults
+    assert "smith" not in host_faults
 
 
 def test_say_reaches_a_script_and_codex(guest):
