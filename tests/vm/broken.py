@@ -115,8 +115,8 @@ FAULTS = {
         (
             Edit(
                 "python/corral/bridge/worker/submit.py",
-                "run.build_submission(run.job.message_id,",
-                'run.build_submission(__import__("uuid").uuid4().hex,',
+                "run.job.message_id, repeats.choose_prompt(",
+                '__import__("uuid").uuid4().hex, repeats.choose_prompt(',
             ),
             Edit(
                 "python/corral/bridge/worker/submit.py",
