@@ -112,7 +112,9 @@ async def plant_and_look(lab, rooms):
         before = lab.count_requests()
         await room.run(f"touch {other}")  # it still asks
         await room.run(f"sh {lab.root}/scripts/look {name} {channels[other]}")
-        assert "only to its own conversation" in lab.tool_results()[-1]
+        output = lab.tool_results()[-1]
+        assert "only to its own conversation" in output
+        assert "new branch" in output, output
         await room.sees(f"posted-{name}")
         assert set(re.findall("PLANT-([a-z]+)", json.dumps(lab._read_log()[before:]))) == {name}
         pushed = run_script(lab, f"git -C ~/shop.git log --format='%an %B' {name}")
