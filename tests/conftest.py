@@ -59,6 +59,15 @@ class BlockingDetector(BlockBuster):
         return lambda *args, **kwargs: self.is_paused or can_block(*args, **kwargs)
 
 
+def skip_source_constants() -> None:
+    """Hypothesis parses every imported module for constants to try, which takes seconds.
+
+    It also makes a seed's examples depend on which tests were collected. It has no setting for it.
+    """
+    target = "hypothesis.internal.conjecture.providers.is_local_module_file"
+    pytest.MonkeyPatch().setattr(target, lambda _: False)
+
+
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> LoadFileScheduling | None:
     return SharedServerScheduling(config, log) if suites.current() in suites.PARTIAL else None
 
@@ -72,6 +81,8 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["PYTHONPATH"] = f"{root / 'python'}:{root}"
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     hypothesis.settings.load_profile(suites.current() or "local")
+    if suites.current() == "quick":
+        skip_source_constants()
     config.stash[_seed] = seeds.choose(fresh=suites.current() not in suites.PARTIAL)
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(config.stash[_seed])
