@@ -234,8 +234,16 @@ async def test_a_subagents_usage_limit_is_a_failure(chain, chat):
 @pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
 async def test_a_kill_between_two_calls_is_retried(chain, chat, victim):
     await chat.ask(f"RUN{{{{echo {victim}}}}} THEN{{{{all done}}}} HOLD{{{{{victim}}}}}")
-    marks = chain.lab.root / "channels"
-    await until_true(lambda: list(marks.glob("work-*/*/*.settled.txt")), PATIENCE_S, "the mark")
+
+    def is_after_call():
+        """The mark is also there before the first call."""
+        for mark in chain.lab.root.glob("channels/work-*/*/*.settled.txt"):
+            calls = mark.with_name(mark.name.replace(".settled", ""))
+            if calls.exists() and f"ran `echo {victim}`" in calls.read_text():
+                return True
+        return False
+
+    await until_true(is_after_call, PATIENCE_S, "the call's end")
     await chain.kill_part(victim)
     await chat.sees("I will continue")
     await chat.ask("!stop")
