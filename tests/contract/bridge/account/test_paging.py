@@ -33,6 +33,7 @@ GAP_END = "SELECT until FROM bridge_sync_gaps"
 @contextlib.asynccontextmanager
 async def delay_admissions(stack):
     async with connection(stack.target) as database, database.transaction():
+        await database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
         await database.execute(
             "LOCK bridge_appservice_transactions, bridge_encrypted_events IN EXCLUSIVE MODE"
         )

@@ -143,6 +143,7 @@ async def test_what_is_synced_during_a_slow_admission_needs_no_paging(chat, star
     await start()
     chat.server.responses[MESSAGES] = FAILURES["500"]
     async with chat.ledger.connection() as database, database.transaction():
+        await database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
         await database.execute("LOCK bridge_appservice_transactions IN EXCLUSIVE MODE")
         for word in "abc":
             chat.add_message(f"@scout reply {word}")
