@@ -48,6 +48,8 @@ async def test_a_backlog_is_recorded_in_order_and_its_refusals_share_one_notice(
         room = await stack.accept_chat(alice)
         async with stack.down():
             sent = [await alice.say(room, f"message {number}") for number in range(BACKLOG)]
+        for count in range(100, BACKLOG + 1, 100):  # a slow machine need only make progress
+            await stack.until("SELECT count(*) >= $1 FROM bridge_delegations", count)
         await alice.sees(room, GHOST, f"{BACKLOG - 5:,} messages in this room were not run")
         await stack.idle()
         await alice.sync(0)

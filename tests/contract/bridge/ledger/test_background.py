@@ -6,18 +6,22 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake.background import texts
+from corral.bridge.ledger.database import connection
 from corral.core.wire import work
 from corral.core.wire.work import Action, Entry, Fate, WorkKind
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 
 pytestmark = pytest.mark.suite("quick")
+REOPEN_LAST_NOTICE = """UPDATE bridge_room_notices SET done_at = NULL
+    WHERE created_at = (SELECT max(created_at) FROM bridge_room_notices)"""
 
 
 @pytest.fixture
 def stops(chat, monkeypatch):
     """Give the agent a goal of Alice's, and return the stops that it gets."""
     received = []
+    message_ids = set()  # the gateway runs a repeated message only once
     agent = chat.agent
     agent.card_answer = ports.Card("agent", "1.0", steering=True, has_background_work=True)
     send_message, get_task = agent.send, agent.get
@@ -28,7 +32,9 @@ def stops(chat, monkeypatch):
             return await send_message(submission)
         goal = Entry(0, WorkKind.GOAL, "pass", ALICE, 5)
         if query.action is not Action.LIST:
-            received.append((submission.agent, query.action))
+            if submission.message_id not in message_ids:
+                received.append((submission.agent, query.action))
+            message_ids.add(submission.message_id)
             goal = goal._replace(fate=Fate.ENDED)
         report = work.encode_report([goal])
         return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report))
@@ -42,7 +48,9 @@ def stops(chat, monkeypatch):
     return received
 
 
-async def test_only_a_stop_after_the_reply_ends_work_and_so_does_a_loss_of_access(chat, stops):
+async def test_only_a_stop_after_the_reply_ends_work_and_so_does_a_loss_of_access(
+    chat, stops, one_target
+):
     await chat.start()
     early = chat.add_message("!stop", room=DIRECT)
     await chat.ask("reply x", room=DIRECT)
@@ -52,6 +60,10 @@ async def test_only_a_stop_after_the_reply_ends_work_and_so_does_a_loss_of_acces
     await chat.write("stop", room=DIRECT)
     await chat.wait_for_post("Ended: the goal", DIRECT)
 
+    await chat.stop()
+    # As after a kill between the post and its commit, the notice runs again.
+    async with connection(one_target) as database:
+        await database.execute(REOPEN_LAST_NOTICE)
     await chat.start(allowed_senders=[BOB])
     await chat.wait_for_post("has lost access", DIRECT)
     assert len(stops) == 2
