@@ -55,12 +55,17 @@ async def create(server: PostgresServer, name: str) -> Target:
     return target
 
 
+async def hold_lock(database: asyncpg.Connection, statement: str) -> None:
+    """Take a lock for the rest of the transaction, past the ledger's idle timeout if need be."""
+    await database.execute(statement)
+    await database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+
+
 @contextlib.asynccontextmanager
 async def no_claims(target: Target) -> AsyncIterator[None]:
     """Hold the claim lock, so that no worker can claim a job. The intake is unaffected."""
     async with connection(target) as made:
-        await made.execute("SET idle_in_transaction_session_timeout = 0")
-        await made.execute(WORK["begin_claim"])
+        await hold_lock(made, WORK["begin_claim"])
         yield
 
 

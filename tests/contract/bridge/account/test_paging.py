@@ -15,6 +15,7 @@ from tests.harness.bridge.account_stack import ALICE, account_stack
 from tests.harness.bridge.counter_paging import CounterPaging
 from tests.harness.bridge.encrypted_stack import GHOST, encryption_on
 from tests.harness.bridge.nio_person import ok
+from tests.harness.postgres import hold_lock
 
 MESSAGES = 100
 SETTINGS = {
@@ -33,9 +34,9 @@ GAP_END = "SELECT until FROM bridge_sync_gaps"
 @contextlib.asynccontextmanager
 async def delay_admissions(stack):
     async with connection(stack.target) as database, database.transaction():
-        await database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
-        await database.execute(
-            "LOCK bridge_appservice_transactions, bridge_encrypted_events IN EXCLUSIVE MODE"
+        await hold_lock(
+            database,
+            "LOCK bridge_appservice_transactions, bridge_encrypted_events IN EXCLUSIVE MODE",
         )
         yield
 

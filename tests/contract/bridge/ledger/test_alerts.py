@@ -15,6 +15,7 @@ from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.contract.bridge.ledger.stub_homeserver import refuse
 from tests.harness.bridge.webhook_sender import sign, write_secret
+from tests.harness.postgres import hold_lock
 
 pytestmark = pytest.mark.suite("quick")
 
@@ -127,8 +128,7 @@ async def test_a_stalled_database_is_reported_afterwards_with_the_times(chat, mo
     await start(chat, DIRECT)
     await chat.wait_for_row("SELECT checked_at FROM bridge_last_check")
     async with chat.ledger.connection() as database, database.transaction():
-        await database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
-        await database.execute("LOCK bridge_last_check")
+        await hold_lock(database, "LOCK bridge_last_check")
         began = await database.fetchval("SELECT checked_at FROM bridge_last_check")
         await database.execute("SELECT pg_sleep(0.2)")
         monkeypatch.setattr(outages, "STALL_MIN_S", 0.0)

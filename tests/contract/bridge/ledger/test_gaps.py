@@ -14,6 +14,7 @@ from tests.contract.bridge.ledger import test_accounts
 from tests.contract.bridge.ledger.chat import DIRECT, PATIENCE_S, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, ROOM
 from tests.contract.bridge.ledger.stub_homeserver import SYNC_EVENTS, refuse
+from tests.harness.postgres import hold_lock
 
 secret, start, ask = test_accounts.secret, test_accounts.start, test_accounts.ask
 
@@ -143,8 +144,7 @@ async def test_what_is_synced_during_a_slow_admission_needs_no_paging(chat, star
     await start()
     chat.server.responses[MESSAGES] = FAILURES["500"]
     async with chat.ledger.connection() as database, database.transaction():
-        await database.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
-        await database.execute("LOCK bridge_appservice_transactions IN EXCLUSIVE MODE")
+        await hold_lock(database, "LOCK bridge_appservice_transactions IN EXCLUSIVE MODE")
         for word in "abc":
             chat.add_message(f"@scout reply {word}")
             ends = partial(database.fetchval, GAP_ENDS_AT, len(chat.server.events))
