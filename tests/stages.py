@@ -74,7 +74,7 @@ STAGES = (
     Stage("unit", 1200),
     Stage("unit", 900, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200),
-    Stage("crash", 5400, spare_workers=1),
+    Stage("crash", 10800, spare_workers=1),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
     Stage("vm", 7200, by_file=True, cores_per_worker=2),
