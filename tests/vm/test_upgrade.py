@@ -28,6 +28,7 @@ HOSTS = {
     "0.5": HERE / "upgraded-projects.nix",
     "0.6": HERE / "upgraded-projects.nix",
     "0.7": HERE / "upgraded-continuing.nix",
+    "0.8": HERE / "upgraded-continuing.nix",
 }
 # What the host becomes, if it gets a setting that the release lacks.
 UPGRADED_HOSTS = HOSTS | {"0.6": HERE / "upgraded-continuing.nix"}
@@ -158,8 +159,15 @@ class Guest:
         stored = "SELECT 1 FROM bridge_delegations WHERE retry_at IS NOT NULL"
         wait.until(lambda: self.query(stored), WAIT_S, "the continuation")
 
-    def finish_continuation(self):
-        wait.until(lambda: "Corral was rolled back" in self.read_smith(), WAIT_S, "the notice")
+    def finish_continuation(self, release):
+        if release in list_since("0.8"):
+            self.wait_for_open_jobs(1)
+            self.use_phone("--no-wait smith !stop")
+            self.wait_for_open_jobs(0)
+            notice = "Canceled by"
+        else:
+            notice = "Corral was rolled back"
+        wait.until(lambda: notice in self.read_smith(), WAIT_S, "the notice")
         assert self.read_smith().count("I will continue at") == 1
 
     def deliver(self, text):
@@ -250,7 +258,7 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
 
         guest.roll_back(release, waiting_retries=1 if has_open_work else 0)
         if has_open_work:
-            guest.finish_continuation()
+            guest.finish_continuation(release)
         assert guest.count_posts(*words) == [1] * len(words)
         if has_retries:
             posts = guest.ask_smith(unpushed_work.SHOW)

@@ -15,6 +15,7 @@ RELEASES = {
     "0.5": "0d4c482d",
     "0.6": "674b2eda",
     "0.7": "562a927a",
+    "0.8": "27b377fe",
 }
 NEWEST = list(RELEASES)[-1]
 

@@ -254,6 +254,20 @@ async def test_commands_questions_a_terminal_and_continuations_cross_both_ways(r
         service.install(directory)
 
 
+async def finish_rolled_back_retries(service, release):
+    """Of two waiting retries, run one. Release 0.7 has ended both."""
+    chats = service.chats
+    if release == "0.7":
+        await chats["rolled-back"].sees("because Corral was rolled back")
+        await chats["automatic"].sees("because Corral was rolled back")
+        await service.wait_for_open_jobs(0)
+        await chats["rolled-back"].say("!retry")
+        await wait.until_true(lambda: service.count_runs("rolled-back") == 2, WAIT_S, "the retry")
+    else:
+        await ask(chats["automatic"], "@scout !stop", "Canceled by")
+        await service.continue_now("rolled-back", RETRY_DUE)
+
+
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", list_since("0.7"))
 async def test_retries_and_background_work_of_two_people_cross_both_ways(release, shell):
@@ -293,15 +307,9 @@ async def test_retries_and_background_work_of_two_people_cross_both_ways(release
         roll_back(shell, release)
         service.install(directory)
         with run_unit(shell):
-            await service.chats["rolled-back"].sees("because Corral was rolled back")
-            await service.wait_for_open_jobs(0)
-            await owner.sees("because Corral was rolled back")
             assert not service.is_running("new-server")
             await ask(direct, "show history", "started old-server\nstarted new-server")
             assert service.count_runs("rolled-back") == 1
-            await service.chats["rolled-back"].say("!retry")
-            await wait.until_true(
-                lambda: service.count_runs("rolled-back") == 2, WAIT_S, "the retry"
-            )
+            await finish_rolled_back_retries(service, release)
         runs = {name: service.count_runs(name) for name in service.chats}
         assert runs == {"automatic": 2, "stopped": 1, "timed": 2, "rolled-back": 2, "cancelled": 1}
