@@ -106,15 +106,22 @@ def test_an_archive_cannot_write_outside_the_folder(tmp_path, name):
     assert not (tmp_path / "outside").exists()
 
 
+def run_backup(folder, target, monkeypatch):
+    # With one small store, no service has to run.
+    monkeypatch.setattr(LocalHost, "places", lambda _: {"none": Place("none", folder / "none")})
+    monkeypatch.setattr(os, "umask", lambda _: None)
+    with lifecycle.locked(folder):
+        lifecycle.announce(folder, "scout")
+        return CliRunner().invoke(cli, ["backup", "--dir", str(folder), str(target)])
+
+
 def test_a_backup_names_an_unreadable_file_and_fails(tmp_path, monkeypatch):
     folder = tmp_path / "up"
     (folder / "work").mkdir(parents=True)
     (folder / "env").touch()
     for name in ("locked", "other"):
         (folder / "work" / name).write_text(name)
-    # With one small store, no service has to run. Root would read a file of mode 0.
-    monkeypatch.setattr(LocalHost, "places", lambda _: {"none": Place("none", folder / "none")})
-    opener = Path.open
+    opener = Path.open  # root would read a file of mode 0
 
     def open_unless_locked(path, *arguments, **options):
         if path.name == "locked":
@@ -122,12 +129,35 @@ def test_a_backup_names_an_unreadable_file_and_fails(tmp_path, monkeypatch):
         return opener(path, *arguments, **options)
 
     monkeypatch.setattr(Path, "open", open_unless_locked)
-    monkeypatch.setattr(os, "umask", lambda _: None)
     target = tmp_path / "backup"
-    with lifecycle.locked(folder):
-        lifecycle.announce(folder, "scout")
-        done = CliRunner().invoke(cli, ["backup", "--dir", str(folder), str(target)])
+    done = run_backup(folder, target, monkeypatch)
     assert done.exit_code == 1
     assert "work/locked: Permission denied" in done.output
     assert "lacks 1 unreadable path" in done.output
     assert [missing.path for missing in verify_backup(target, print).missing] == ["work/locked"]
+
+
+def test_a_backup_leaves_out_only_the_package_caches_of_homes(house, monkeypatch):
+    person = "homes/scout.people/person-1"
+    caches = {
+        "homes/scout/.npm/_cacache/index",
+        "homes/scout.people/earlier/go/pkg/mod/module",
+        f"{person}/home/.cache/uv/wheel",
+    }
+    kept = {
+        "homes/scout/.cargo/credentials.toml",
+        "homes/scout/go/src/main.go",
+        "homes/scout/shop/.cache/uv/fixture",
+        f"{person}/home/.cache/huggingface/token",
+        f"{person}/home/.claude/projects/session.jsonl",
+        f"{person}/work/go/pkg/mod/main.go",
+    }
+    house.put({f"up/{name}": b"" for name in (*caches, *kept, "env")})
+    folder = house.base / "up"
+    (folder / "homes/scout/.cargo/registry").symlink_to("../go/src")
+    done = run_backup(folder, house.target, monkeypatch)
+    assert done.exit_code == 0
+    assert "left out: package caches" in done.output
+    assert "(.cache/uv, .npm/_cacache, go/pkg/mod)" in done.output
+    with tarfile.open(house.target / "deployment" / FILES) as tar:
+        assert set(tar.getnames()) & (kept | caches) == kept

@@ -9,6 +9,7 @@ from corral.backup import archive, create
 from corral.backup.manifest import Manifest, Missing
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.local import lookup, stores
+from corral.local.backups.caches import find_caches
 from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
 from corral.local.config import agents, description, file, last_start, toml_text
 from corral.local.config.paths import list_paths, locate_files
@@ -53,6 +54,7 @@ def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) ->
     config = file.ConfigFile.find(directory, may_use_copy=True)
     tables = _resolve_paths(config, directory)
     missing: list[Missing] = []
+    caches = find_caches(directory)
     added = {}
     # A file that --config named goes into the backup as the deployment's own corral.toml.
     if config.path != directory / file.FILE_NAME:
@@ -62,7 +64,7 @@ def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) ->
         output.write(host.layout.model_dump_json().encode())
 
     def write_files(output: BinaryIO) -> None:
-        excluded = _list_excluded(host) | {directory / name for name in added}
+        excluded = _list_excluded(host) | set(caches) | {directory / name for name in added}
         try:
             missing.extend(archive.pack(directory, output, excluded.__contains__, added))
         except OSError as error:
@@ -70,6 +72,9 @@ def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) ->
 
     others = {LAYOUT_FILE: write_layout, FILES: write_files}
     manifest = create.create_backup(host, target, tell, others, missing)
+    if caches:
+        names = ", ".join(sorted(set(caches.values())))
+        tell(f"left out: package caches in the sandboxes' homes, which tools fill again ({names})")
     for line in _list_outside(tables, directory):
         tell(f"not in the backup: {line}")
     for line in manifest.describe_missing():

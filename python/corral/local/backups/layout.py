@@ -11,8 +11,10 @@ from pydantic import BaseModel
 from corral import programs
 from corral.backup.paths import APPEND_ONLY, COWBOY, GATEWAY, REDIS, Host, Place
 from corral.backup.synapse import Synapse
+from corral.local.config.homes import SET_ASIDE
 from corral.local.config.last_start import find_synapse_database, list_last_accounts
 from corral.local.servers.postgres import PostgresServer, choose_postgres
+from corral.local.stack import location
 
 LAYOUT_FILE: Final = "layout.json"
 FILES: Final = "files.tar"
@@ -112,3 +114,15 @@ class LocalHost(Host):
         if not self.has_bridge:
             return inherited
         return os.pathsep.join([str(self.postgres.binaries.folder), inherited])
+
+
+def list_homes(directory: Path) -> list[Path]:
+    """Return the homes of a deployment's sandboxes. Not all of them need exist."""
+    homes = []
+    for folder in (directory / location.HOMES_FOLDER).glob("*/"):
+        if folder.suffix == location.PEOPLE_SUFFIX:
+            homes += [home for home in folder.glob("*/home") if home.parent.name != SET_ASIDE]
+            homes.append(folder / SET_ASIDE)
+        else:
+            homes.append(folder)
+    return homes

@@ -9,11 +9,10 @@ from urllib.parse import quote
 from corral.core import files
 from corral.cowboy.runner.homes.sessions import relocate_sessions
 from corral.cowboy.vendors.claude import LOCAL_RULES
+from corral.local.backups.layout import list_homes
 from corral.local.config.edited import list_edited
-from corral.local.config.homes import SET_ASIDE
 from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
-from corral.local.stack import location
 
 DESCRIPTIONS: Final = ("corral.toml", ".corral.toml.generated", "agent.json")
 CLONE_SETTINGS: Final = (".git/config", LOCAL_RULES)
@@ -58,15 +57,8 @@ def relocate_homes(old: Path, new: Path) -> list[Path]:
     """Return the private homes whose sessions could not be moved."""
     if old == new:
         return []
-    homes = []
-    for folder in (new / location.HOMES_FOLDER).glob("*/"):
-        if folder.suffix == location.PEOPLE_SUFFIX:
-            homes += [home for home in folder.glob("*/home") if home.parent.name != SET_ASIDE]
-            homes.append(folder / SET_ASIDE)
-        else:
-            homes.append(folder)
     failed = []
-    for home in homes:
+    for home in list_homes(new):
         try:
             relocate_sessions(home, old, new)
         except OSError:
