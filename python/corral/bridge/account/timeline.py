@@ -76,6 +76,14 @@ class Span:
 
 
 @dataclass(frozen=True)
+class _Boundary:
+    """A room's last events before a position, oldest first, and where the next page starts."""
+
+    ids: list[str]
+    following: str | None
+
+
+@dataclass(frozen=True)
 class TimelineReader:
     """Returns a room's events in order. A failed request raises, so none is skipped."""
 
@@ -163,7 +171,7 @@ class TimelineReader:
         self, start: str, end: str | None, is_enough: Callable[[Event], bool]
     ) -> AsyncIterator[list[Event]]:
         """Yield the pages before `start`, newest first, with only the events that follow `end`."""
-        boundary = await self._fetch_boundary(end) if end else set()
+        boundary = await self._fetch_boundary(end) if end else _Boundary([], None)
         tokens: set[str] = set()
         event_ids: set[str] = set()
         token: str | None = start
@@ -173,19 +181,33 @@ class TimelineReader:
                 raise BadResponseError("the pages do not end")
             tokens.add(token)
             page, token = await self._fetch_page(token, end, PAGE_EVENTS)
-            passed = [index for index, event in enumerate(page) if event["event_id"] in boundary]
+            passed = [
+                index for index, event in enumerate(page) if event["event_id"] in boundary.ids
+            ]
             if passed:
                 yield page[passed[-1] + 1 :]
+                await self._check_boundary(boundary)
                 return
             yield page
             if any(map(is_enough, page)):
                 return
             event_ids.update(event["event_id"] for event in page)
 
-    async def _fetch_boundary(self, position: str) -> set[str]:
-        """Return the ids of the room's last events before a sync position."""
-        events, _ = await self._fetch_page(position, None, BOUNDARY_EVENTS)
-        return {event["event_id"] for event in events}
+    async def _fetch_boundary(self, position: str) -> _Boundary:
+        events, following = await self._fetch_page(position, None, BOUNDARY_EVENTS)
+        return _Boundary([event["event_id"] for event in events], following)
+
+    async def _check_boundary(self, boundary: _Boundary) -> None:
+        """Raise unless paging gets past it. A page that is only repeated may hold new events."""
+        if boundary.following is None:
+            return
+        earlier = await self._fetch_boundary(boundary.following)
+        if not earlier.ids or earlier.following is None:
+            return
+        # Pages may overlap, but then the next one has older events too.
+        is_repeated = boundary.ids[-1] in earlier.ids and earlier.ids[0] in boundary.ids
+        if is_repeated or earlier.following == boundary.following:
+            raise BadResponseError("a page is repeated")
 
     async def _fetch_page(
         self, start: str, end: str | None, limit: int

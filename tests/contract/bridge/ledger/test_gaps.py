@@ -33,6 +33,8 @@ FAILURES = {
     "bad token": lambda: web.json_response({"chunk": [], "end": 7}),
     "circle": lambda: web.json_response({"chunk": [{"event_id": next(TOKENS)}], "end": "999"}),
     "endless": lambda: web.json_response({"chunk": [], "end": next(TOKENS)}),
+    "same page": lambda: web.json_response({"chunk": [{"event_id": "$a"}], "end": "999"}),
+    "same events": lambda: web.json_response({"chunk": [{"event_id": "$a"}], "end": next(TOKENS)}),
 }
 QUICK = pytest.mark.suite("quick")
 
