@@ -16,6 +16,7 @@ from corral.core import files
 from corral.core.errors import ConfigError, StorageError
 from corral.core.redis import append_only
 from corral.core.sqlfiles import load_sql
+from corral.core.sqlite.loss import list_proofs
 from corral.local import hints
 from corral.local.account_up import RECORD_FILE as ACCOUNTS_FILE
 from corral.local.config.file import FILE_NAME as CONFIG_FILE
@@ -57,7 +58,8 @@ def check_stores(directory: Path) -> None:
             _check_header(directory / SYNAPSE_DATABASE)
         _check_listed(directory)
     except StorageError as error:
-        raise StorageError(error.message, hint=hints.explain_restore(directory)) from None
+        hint = hints.explain_restore(directory) + _explain_gateway_reset(directory)
+        raise StorageError(error.message, hint=hint) from None
     except OSError as error:
         raise StorageError(f"{error.filename or directory}: {error.strerror}") from None
 
@@ -122,6 +124,16 @@ def _check_listed(directory: Path) -> None:
     if problems:
         _write_record(directory, names)  # a user without a backup edits it
         raise StorageError(f"{' and '.join(problems)}, but this deployment has run before")
+
+
+def _explain_gateway_reset(directory: Path) -> str:
+    """Return a further sentence for the hint, if the gateway's database is lost."""
+    for name in _list_stores(directory):
+        if name.endswith(_GATEWAY) and files.describe_loss(directory / name):
+            steps = [f"delete the line {name} from {directory / RECORD_FILE}"]
+            steps += [f"remove {proof}" for proof in list_proofs(directory / name)]
+            return f". To reset the gateway, which loses its tasks, {' and '.join(steps)}"
+    return ""
 
 
 def _write_record(directory: Path, names: Iterable[str]) -> None:

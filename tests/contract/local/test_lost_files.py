@@ -19,6 +19,7 @@ from corral.local.stack.trial_room import find_room
 from tests.contract.compat.releases import extract_release
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.bridge.homeserver import ready_to_start
+from tests.unit.local.test_stores import follow_reset_steps
 
 CONFIG = """
 [bridge]
@@ -216,6 +217,14 @@ def test_the_printed_command_adopts_an_empty_ledger(shell):
         subprocess.run(["sh", "-c", script, sys.executable], env=shell.env, check=True)
     with shell.up(*UP):
         check_working(shell)
+
+
+def test_the_printed_steps_reset_the_gateway(shell):
+    remove(find(shell, "agents/gateway/gateway.db"))
+    follow_reset_steps(shell.run("up", *UP, status=74).stderr)
+    with shell.up(*UP):
+        check_working(shell)
+        assert shell.run("doctor", *UP).stdout.endswith(" 0 failed\n")
 
 
 def test_the_printed_command_restores_a_lost_cluster(shell):

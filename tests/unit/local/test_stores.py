@@ -1,14 +1,17 @@
 """A start creates a store only where none was set up, and deletes only what holds nothing."""
 
 import json
+import re
 import shutil
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from corral.core.errors import StorageError
 from corral.core.redis.append_only import check_files
+from corral.core.sqlite.loss import check_not_lost, mark_created
 from corral.local import stores, up
 from corral.local.config.last_start import find_synapse_database
 from corral.local.servers import config_files
@@ -84,6 +87,28 @@ def test_a_start_names_an_emptied_store_and_the_restore(folder, capsys, is_liste
     record = folder / "stores.txt"
     record.write_text(record.read_text().replace("synapse/synapse.db\n", ""))
     stores.check_stores(folder)
+
+
+def follow_reset_steps(error):
+    line, record = re.search(r"delete the line (\S+) from (\S+)", error).groups()
+    Path(record).write_text(Path(record).read_text().replace(f"{line}\n", ""))
+    for path in re.findall(r"remove (\S+)", error):
+        Path(path).unlink()
+
+
+@pytest.mark.parametrize("side", ["", "agents"])
+def test_the_error_has_every_step_of_a_gateways_reset(tmp_path, side):
+    database = tmp_path / side / "gateway/gateway.db"
+    write(database, "tasks")
+    write(database.with_name("gateway.db-wal"), "commits")
+    mark_created(database)
+    stores.record_stores(tmp_path)
+    database.unlink()
+    with pytest.raises(StorageError) as refusal:
+        stores.check_stores(tmp_path)
+    follow_reset_steps(refusal.value.hint)
+    stores.check_stores(tmp_path)
+    check_not_lost(database)
 
 
 def test_an_unfinished_first_start_is_no_damage(tmp_path):

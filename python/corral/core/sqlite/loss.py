@@ -12,12 +12,7 @@ def check_not_lost(database: Path) -> None:
     loss = describe_loss(database)
     if not loss:
         return
-    # SQLite would delete this log, which has the newest commits.
-    log = Path(f"{database}-wal")
-    proofs = [] if describe_loss(log) else [log]
-    if _locate_mark(database).exists():
-        proofs.append(_locate_mark(database))
-    if proofs:
+    if proofs := list_proofs(database):
         names = " and ".join(proof.name for proof in proofs)
         raise StorageError(
             f"{database} {loss}, but it was in use before",
@@ -25,6 +20,16 @@ def check_not_lost(database: Path) -> None:
             "out of that folder",
             ids={"path": str(database)},
         )
+
+
+def list_proofs(database: Path) -> list[Path]:
+    """Return the files which show that a database has been in use."""
+    # SQLite would delete this log, which has the newest commits.
+    log = Path(f"{database}-wal")
+    proofs = [] if describe_loss(log) else [log]
+    if _locate_mark(database).exists():
+        proofs.append(_locate_mark(database))
+    return proofs
 
 
 def mark_created(database: Path) -> None:
