@@ -9,7 +9,8 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.diagnosis import faults
-from corral.bridge.ledger import admin, explanations, listing
+from corral.bridge.incoming import Mention
+from corral.bridge.ledger import admin, automatic_retries, explanations, listing
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.bridge.scheduler import loop
 from corral.core.clock import wall_ms
@@ -218,6 +219,22 @@ async def test_follow_ups_keep_their_order_and_can_be_edited_or_withdrawn(chat):
     assert chat.prompts[5:] == [turn, turn, "!model x\nfail limit,ok push"]
     assert all(sent.chat.retry and sent.chat.start_by_ms for sent in chat.agent.sends[5:])
     assert not chat.find_posts("too late")
+
+
+@quick
+async def test_two_peoples_retries_stay_apart_and_take_only_their_own_edits(chat):
+    await chat.start()
+    request = await chat.write("@scout fail limit,ok a")
+    await chat.outcome(request)
+    await chat.ask("@scout fail limit,ok b", BOB)
+    await chat.write("* mine", BOB, **edit(request, "@scout reply mine"))
+    async with chat.ledger.connection() as database:  # the intake has stopped that edit earlier
+        for sender in (BOB, ALICE):
+            message = Mention(request, ROOM, sender, "scout", text="mine", position=0)
+            assert await automatic_retries.accept_edit(database, message) == (sender == ALICE)
+    await make_due(chat)
+    await chat.wait_for_row(IDLE)
+    assert chat.prompts == ["fail limit,ok a", "fail limit,ok b"] * 2
 
 
 @quick
