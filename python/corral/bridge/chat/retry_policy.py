@@ -10,15 +10,13 @@ from typing import Final, NamedTuple
 
 from corral.core.chat.commands import Handler
 from corral.core.chat.grammar import is_slash_command, parse_message
+from corral.core.wire.retry_limits import LATE_MAX, RENEWAL_MAX, RESET_WAIT_MAX
 from corral.core.wire.status_facts import Failure
 
 RETRIES_MAX: Final = 2  # after kills, and likewise after usage limits
-RESET_WAIT_MAX: Final = timedelta(hours=6)
 AFTER_RESET: Final = timedelta(seconds=30)  # the provider's clock may be behind ours
 AFTER_KILL: Final = timedelta(seconds=30)  # time to read the notice, and to say stop
 AFTER_OUTAGE: Final = tuple(timedelta(minutes=minutes) for minutes in (2, 10, 30, 60))
-RENEWAL_MAX: Final = timedelta(hours=24)  # after the request
-LATE_MAX: Final = timedelta(hours=1)
 
 LATE: Final = "that is over an hour late"
 SLASH_COMMAND: Final = "the command may have done part of its work"

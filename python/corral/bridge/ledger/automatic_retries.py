@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.chat.retry_choice import NO_REQUESTS
-from corral.bridge.chat.retry_policy import LATE, LATE_MAX, Event
+from corral.bridge.chat.retry_policy import LATE, Event
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
@@ -14,6 +14,7 @@ from corral.bridge.ledger import kinds
 from corral.core.chat.commands import COMMANDS
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
+from corral.core.wire.retry_limits import LATE_MAX
 
 SQL: Final = load_sql("corral.bridge", "sql/automatic_retries.sql")
 

@@ -218,12 +218,14 @@ class LookupHandlers:
 
 
 async def _with_output(reader: SqliteReader, turn: Turn) -> dict[str, object]:
-    """Describe a turn, with the tails of its output if its run failed."""
+    """Describe a turn, with a failed run's last output and the times that a retry depends on."""
     rows = await reader.fetch(EXTRAS_SQL["output_tails"], (turn.row,))
     tails = {row["name"]: row["value"].decode(errors="replace") for row in rows}
     description = describe_turn(turn)
     if tails:
         description["output"] = tails
+    for row in await reader.fetch(EXTRAS_SQL["retry_times"], (turn.row,)):
+        description[row["name"].removeprefix("corral_")] = int(row["value"])
     return description
 
 

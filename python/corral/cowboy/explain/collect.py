@@ -5,11 +5,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from corral.core.clock import wall_ms
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.control_socket import RemoteError, ask
 from corral.cowboy.domain import classify_id, parse_turn_id, unpack_id
-from corral.cowboy.explain import collect_redis
+from corral.cowboy.explain import collect_redis, retries
 from corral.cowboy.explain.facts import CHECK_RETRY, Evidence, Known, Seen
 from corral.cowboy.explain.rules import Explanation, explain
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
@@ -18,7 +19,6 @@ from corral.cowboy.streams.admin_access import operator_endpoint
 from corral.cowboy.streams.connection import RedisFault
 
 ASK_TIMEOUT_S: Final = 30.0
-RETRIED_OUTCOMES: Final = ("interrupted", "exit_nonzero", "agent_error")
 
 
 @dataclass(frozen=True)
@@ -37,10 +37,7 @@ class Case:
 
     @property
     def may_be_retried(self) -> bool:
-        """Only the bridge's ledger has the retry. A gateway's turn has its task as its thread."""
-        turn = self.known.turn or {}
-        is_enabled = getattr(self.source.runner, "auto_continue", False)
-        return is_enabled and bool(turn.get("thread")) and turn["outcome"] in RETRIED_OUTCOMES
+        return retries.may_be_retried(self.known.turn or {}, wall_ms())
 
     @property
     def found(self) -> bool:
