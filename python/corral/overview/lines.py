@@ -8,7 +8,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
-from corral.core.diagnosis.health import TRANSCRIBER_FAILED
+from corral.core.diagnosis.health import TRANSCRIBER_FAILED, advise_on_unresolved
 from corral.programs import Answer
 
 Level = Literal["ok", "warn", "bad"]
@@ -105,7 +105,7 @@ def format_status(service: str, data: Data) -> Iterator[Line]:
     if "messages" in data:
         yield _format_message_counts(data["messages"])
     if "jobs" in data:
-        yield _format_job_counts(data["jobs"])
+        yield _format_job_counts(data["jobs"])  # one of its checks has the next step
     if "tasks" in data:
         yield Line(service, "tasks", "ok", _list_counts(data["tasks"]))
 
@@ -130,11 +130,9 @@ def _format_message_counts(counts: Mapping[str, int], partial: Container[str] = 
     return Line("tamq", "messages", "ok", text)
 
 
-def _format_job_counts(counts: Mapping[str, int]) -> Line:
+def _format_job_counts(counts: Mapping[str, int], hint: str = "") -> Line:
     if counts.get("ambiguous") or counts.get("dead"):
-        return Line(
-            "a2a-bridge", "jobs", "warn", _list_counts(counts), "corral messages --attention"
-        )
+        return Line("a2a-bridge", "jobs", "warn", _list_counts(counts), hint)
     return Line("a2a-bridge", "jobs", "ok", _list_counts(counts))
 
 
@@ -152,7 +150,8 @@ def format_tamq(known: Mapping[str, Data]) -> Iterator[Line]:
 
 def format_jobs(data: Data) -> Iterator[Line]:
     """Summarise a page of `a2a-bridge jobs list` by state."""
-    yield _format_job_counts(Counter(str(job["state"]) for job in data["jobs"]))
+    counts = Counter(str(job["state"]) for job in data["jobs"])
+    yield _format_job_counts(counts, advise_on_unresolved("JOB"))
 
 
 def format_checks(service: str, data: Data) -> Iterator[Line]:

@@ -190,8 +190,8 @@ def _advise(any_id: str, records: Records, chain: Chain) -> Advice:
         return Advice("Nothing: an operator has resolved it.")
     if job.get("state") in {"ambiguous", "dead"}:
         return Advice(
-            "Check what the agent did, and tell the sender. Then record what you found.",
-            (trace, f"a2a-bridge resolve {job['job_id']} --note 'what you found'"),
+            "Check what the agent did, and tell the sender.",
+            (trace,),
             f"{RUNBOOKS}/bridge.md#a-job-is-unresolved",
         )
     if _is_own_wake(records):

@@ -121,7 +121,7 @@ def test_the_unknown_outcome_and_its_cause_are_one_click_away(stack, tmp_path):
     why, advice, timeline = seen["byMouse"]
     assert "The outcome is unknown." in why
     assert "cowboy's runner is killed" in why
-    assert f"a2a-bridge resolve {stack.unknown['id']}" in advice
+    assert f"corral dismiss {stack.unknown['id']}" in advice
     assert "docs/runbooks/bridge.md#a-job-is-unresolved" in advice
     assert all(place in timeline for place in ("Bridge", "Gateway", "cowboy", "Run started"))
     assert seen["backgrounds"]["light"] != seen["backgrounds"]["dark"]

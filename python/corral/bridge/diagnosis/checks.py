@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from corral.core.diagnosis.findings import Finding, fault, ok, warning
+from corral.core.diagnosis.health import advise_on_unresolved
 from corral.core.errors import CorralError
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class LedgerFacts:
     primaries: Sequence[str] = ()  # of a URL with several hosts
     admits_bridged: bool = False  # the ledger predates the exclusion of bridged users
     late_skips: Sequence[tuple[str, ...]] = ()  # agent, task and reason, of the last day
+    latest_unresolved: str = "JOB"
 
 
 def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
@@ -74,7 +76,7 @@ def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> It
         yield warning("late output", "late_output_skipped", text, f"corral trace {task_id}")
     if facts.ambiguous or facts.dead:
         text = f"{facts.ambiguous} jobs ended ambiguous and {facts.dead} dead, and are not resolved"
-        hint = "compare the agents' logs with their message ids, then: a2a-bridge resolve JOB"
+        hint = advise_on_unresolved(facts.latest_unresolved)
         yield warning("outcomes", "jobs_unresolved", text, hint)
 
 

@@ -105,7 +105,7 @@ async def check_unresolved(database: Connection) -> list[Finding]:
     findings = []
     for row in await database.fetch(SQL["unresolved"]):
         text = f"{_count(row['requests'])} no known or delivered outcome: {_explain(row)}"
-        hint = f"check with corral trace {row['job_id']}, then: corral dismiss {row['job_id']}"
+        hint = health.advise_on_unresolved(row["job_id"])
         findings.append(warning(f"agent {row['ghost']}", "jobs_unresolved", text, hint))
     return findings
 

@@ -32,6 +32,7 @@ async def read_facts(conn: Any, target: Target) -> LedgerFacts:
         waiting=jobs["waiting"],
         ambiguous=uncertain["ambiguous"],
         dead=uncertain["dead"],
+        latest_unresolved=uncertain["latest"] or "",
         wedged_txn=wedge["txn_id"] if wedge else None,
         late_skips=[tuple(row) for row in late_skips],
         primaries=[f"{host.address} (timeline {host.timeline})" for host in primaries],

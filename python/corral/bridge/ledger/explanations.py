@@ -171,5 +171,5 @@ def _describe_ended_job(row: Row) -> list[str]:
         who = row["resolved_by"] or OPERATOR
         lines.append(f"Resolved {row['resolved_at']} by {who}: {row['resolved_note']}")
     elif row["state"] in {State.AMBIGUOUS, State.DEAD}:
-        lines.append(f"When you know the outcome: a2a-bridge resolve {row['job_id']} --note TEXT")
+        lines.append(f"When you know the outcome: corral dismiss {row['job_id']}")
     return lines

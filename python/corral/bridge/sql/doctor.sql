@@ -46,7 +46,8 @@ SELECT ghost, skipped_task, skipped_why FROM bridge_late_cursors
 
 -- name: uncertain
 SELECT count(*) FILTER (WHERE state = 'ambiguous') AS ambiguous,
-       count(*) FILTER (WHERE state = 'dead') AS dead
+       count(*) FILTER (WHERE state = 'dead') AS dead,
+       (array_agg(job_id ORDER BY seq DESC))[1] AS latest
   FROM bridge_delegations
  WHERE state IN ('ambiguous', 'dead') AND resolved_at IS NULL;
 

@@ -39,6 +39,11 @@ def describe_failed_run(check: str, cause: str, request_id: str) -> Finding:
     return warning(check, "last_run_failed", text, _RUN_HINT.format(request_id))
 
 
+def advise_on_unresolved(request_id: str) -> str:
+    """Return the next step for a request whose outcome is unknown or was not delivered."""
+    return f"check with corral trace {request_id}, then: corral dismiss {request_id}"
+
+
 def check_disk(path: str | os.PathLike[str]) -> Finding | None:
     """Return a fault if the file system of `path` is nearly full. Blocks."""
     try:

@@ -9,8 +9,10 @@ from aiohttp import web
 
 from corral.bridge.alerts import operator_room, outages
 from corral.bridge.diagnosis.faults import SQL, check_health
+from corral.bridge.doctor.status import read_status
 from corral.bridge.intake import room_notices
 from corral.bridge.webhooks import server as webhook_server
+from corral.overview.lines import format_status
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.contract.bridge.ledger.stub_homeserver import refuse
@@ -47,6 +49,18 @@ async def test_an_unknown_outcome_and_a_spent_budget_are_faults(chat):
     await chat.wait_for_post("corral dismiss", DIRECT)
     await chat.wait_for_post("is used up", DIRECT)
     assert chat.find_posts("secret", DIRECT) == []
+
+
+async def test_the_alert_and_the_status_name_the_same_step_for_an_unknown_outcome(chat):
+    await chat.start(operator=DIRECT)
+    await chat.ask("@scout lost x")
+    job_id = await chat.ledger.fetchval("SELECT job_id FROM bridge_delegations")
+    findings, counts = await read_status(chat.bridge.settings)
+    status = {"checks": [finding.as_dict() for finding in findings], **counts}
+    lines = [line for line in format_status("a2a-bridge", status) if "ambiguous" in line.text]
+    (hint,) = {line.hint for line in lines if line.hint}
+    assert hint.endswith(f"corral dismiss {job_id}")
+    await chat.wait_for_post(hint, DIRECT)
 
 
 async def test_an_alert_outlasts_refusals_and_a_long_outage_which_stops_the_heartbeat(
