@@ -59,7 +59,7 @@ OLDEST_UNIT = (
     "unit/cowboy/engine/test_store_rows.py",
     "unit/cowboy/engine/test_store_schema.py",
     "unit/cowboy/engine/test_store_short.py",
-    "unit/cowboy/runner/test_protocol.py",
+    "unit/runner/test_protocol.py",
 )  # fmt: skip
 OLDEST_CONTRACT = (
     "contract/cowboy/streams/test_consumer.py", "contract/cowboy/test_ledger.py",
@@ -85,7 +85,7 @@ FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # Each of these is a single stage, so that no core idles between folders. Long tests come first.
 WITHOUT_VM = ("crash", "contract", "lint", "nix", "unit")
 # The turns fork pytest for each program that they start, which costs less in a small process.
-QUICK_PARTS = ("unit", "unit/cowboy", "unit/cowboy/runner/turns", "contract/bridge/ledger")
+QUICK_PARTS = ("unit", "unit/cowboy", "unit/runner", "unit/runner/turns", "contract/bridge/ledger")
 SUITES = {
     "quick": Stage("quick", 900, folders=WITHOUT_VM, parts=QUICK_PARTS),
     "ci": Stage("ci", 2400, folders=WITHOUT_VM, spare_workers=2),

@@ -3,8 +3,8 @@
 { lib }:
 runner:
 let
-  vendors = lib.importJSON ../../python/corral/cowboy/vendors/modes.json;
-  presets = lib.importJSON ../../python/corral/cowboy/presets.json;
+  vendors = lib.importJSON ../../python/corral/runner/vendors/modes.json;
+  presets = lib.importJSON ../../python/corral/runner/vendors/presets.json;
 
   # A word of the command may be a path, or a package with its version.
   words = lib.filter (word: !lib.hasInfix "=" word) runner.command;

@@ -6,7 +6,7 @@ let
   optionTypes = import ../common/option-types.nix { inherit lib; };
   inherit (import ../common/settings-options.nix { inherit lib; }) optionsOf schemas setting;
 
-  presets = lib.importJSON ../../python/corral/cowboy/presets.json;
+  presets = lib.importJSON ../../python/corral/runner/vendors/presets.json;
 
   # Each value of a preset is a default, so one variable can be overridden by itself.
   fromPreset =

@@ -2,7 +2,7 @@
 { lib }:
 apis:
 let
-  providers = lib.importJSON ../../python/corral/cowboy/providers.json;
+  providers = lib.importJSON ../../python/corral/runner/vendors/providers.json;
   codexFor = import ./codex.nix { inherit lib; };
   dummyKey = "corral-dummy-key";
 

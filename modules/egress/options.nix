@@ -3,7 +3,7 @@
 let
   inherit (lib) mkOption types;
   optionTypes = import ../common/option-types.nix { inherit lib; };
-  providers = lib.importJSON ../../python/corral/cowboy/providers.json;
+  providers = lib.importJSON ../../python/corral/runner/vendors/providers.json;
   headerName = types.strMatching "[A-Za-z0-9-]+";
   variable = types.nullOr (types.strMatching "[A-Za-z_][A-Za-z0-9_]*");
 

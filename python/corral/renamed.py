@@ -118,6 +118,8 @@ RENAMED = {
     "core.sqlite": "core.sqlite.writer",
     "core.weblog": "core.http.error_log",
     "cowboy.access": "cowboy.streams.admin_access",
+    "cowboy.adapters": "runner.vendors.adapters",
+    "cowboy.attachments": "core.wire.attachments",
     "cowboy.book": "cowboy.engine.open_turns",
     "cowboy.cli": "cowboy.cli.common",
     "cowboy.cli_doctor": "cowboy.cli.doctor",
@@ -125,7 +127,8 @@ RENAMED = {
     "cowboy.cli_reply": "cowboy.cli.reply",
     "cowboy.cli_turns": "cowboy.cli.turns",
     "cowboy.columns": "cowboy.engine.rows",
-    "cowboy.control": "cowboy.control_socket",
+    "cowboy.control": "core.control_socket",
+    "cowboy.control_socket": "core.control_socket",
     "cowboy.daemon": "cowboy.daemon.service",
     "cowboy.diagnosis": "cowboy.doctor.checks",
     "cowboy.engine": "cowboy.engine.engine",
@@ -139,47 +142,87 @@ RENAMED = {
     "cowboy.inquiry": "cowboy.daemon.lookup_handlers",
     "cowboy.intake": "cowboy.engine.intake",
     "cowboy.investigate": "cowboy.explain.collect",
+    "cowboy.late": "runner.protocol.late",
     "cowboy.machine": "cowboy.engine.machine",
+    "cowboy.names": "runner.protocol.names",
     "cowboy.netns": "cowboy.streams.netns",
     "cowboy.operations": "cowboy.daemon.control_handlers",
     "cowboy.outgoing": "cowboy.engine.outgoing",
     "cowboy.points": "cowboy.crashpoints",
     "cowboy.probing": "cowboy.doctor.acl_probe",
+    "cowboy.providers": "runner.vendors.providers",
+    "cowboy.quiet": "runner.replies.quiet",
+    "cowboy.redaction": "runner.replies.redaction",
     "cowboy.redisconn": "cowboy.streams.connection",
     "cowboy.redisops": "cowboy.streams.admin",
     "cowboy.replying": "cowboy.daemon.reply_handlers",
     "cowboy.report": "cowboy.cli.status",
     "cowboy.resubmitting": "cowboy.explain.resubmit",
-    "cowboy.runner.acp.approvals": "cowboy.runner.acp.questions.approvals",
-    "cowboy.runner.acp.background": "cowboy.runner.acp.output.background",
-    "cowboy.runner.acp.checkouts": "cowboy.runner.acp.workspaces.checkouts",
-    "cowboy.runner.acp.forms": "cowboy.runner.acp.questions.forms",
-    "cowboy.runner.acp.gemini": "cowboy.vendors.gemini",
-    "cowboy.runner.acp.late_output": "cowboy.runner.acp.output.late_output",
-    "cowboy.runner.acp.mcp": "cowboy.runner.acp.tools.mcp",
-    "cowboy.runner.acp.projects": "cowboy.runner.acp.workspaces.projects",
-    "cowboy.runner.acp.provenance": "cowboy.runner.acp.workspaces.provenance",
-    "cowboy.runner.acp.questions": "cowboy.runner.acp.questions.open_questions",
-    "cowboy.runner.acp.schedule_server": "cowboy.runner.acp.tools.schedule_server",
-    "cowboy.runner.acp.schedule_tool": "cowboy.runner.acp.tools.schedule_tool",
-    "cowboy.runner.acp.session": "cowboy.runner.acp.session.selectors",
-    "cowboy.runner.acp.settings": "cowboy.runner.acp.session.settings",
-    "cowboy.runner.acp.workspace": "cowboy.runner.acp.workspaces.workspace",
-    "cowboy.runner.book": "cowboy.runner.active_runs",
-    "cowboy.runner.cgroup": "cowboy.runner.supervision.cgroup",
-    "cowboy.runner.containment": "cowboy.runner.supervision.containment",
-    "cowboy.runner.domain": "cowboy.runner.protocol",
-    "cowboy.runner.inherited": "cowboy.runner.environment",
-    "cowboy.runner.processes": "cowboy.runner.supervision.processes",
-    "cowboy.runner.proof": "cowboy.runner.supervision.verify_exit",
-    "cowboy.runner.recovery": "cowboy.runner.supervision.recovery",
-    "cowboy.runner.spawn": "cowboy.runner.supervision.spawn",
-    "cowboy.runner.store": "cowboy.runner.supervision.store",
-    "cowboy.runner.transport": "cowboy.runner.server",
-    "cowboy.runner.watched": "cowboy.runner.tasks",
+    "cowboy.runner.acp.approvals": "runner.acp.questions.approvals",
+    "cowboy.runner.acp.background": "runner.acp.output.background",
+    "cowboy.runner.acp.checkouts": "runner.projects.checkouts",
+    "cowboy.runner.acp.choices": "runner.replies.choices",
+    "cowboy.runner.acp.crashpoints": "runner.crashpoints",
+    "cowboy.runner.acp.diff_run": "runner.runs.diff_run",
+    "cowboy.runner.acp.forms": "runner.acp.questions.forms",
+    "cowboy.runner.acp.gemini": "runner.vendors.gemini",
+    "cowboy.runner.acp.late_output": "runner.acp.output.late_output",
+    "cowboy.runner.acp.markdown": "runner.replies.markdown",
+    "cowboy.runner.acp.mcp": "runner.acp.tools.mcp",
+    "cowboy.runner.acp.process": "runner.supervision.agent_process",
+    "cowboy.runner.acp.projects": "runner.projects.projects",
+    "cowboy.runner.acp.provenance": "runner.projects.provenance",
+    "cowboy.runner.acp.questions": "runner.acp.questions.open_questions",
+    "cowboy.runner.acp.request_processes": "runner.acp.work.request_processes",
+    "cowboy.runner.acp.run": "runner.runs.acp_run",
+    "cowboy.runner.acp.schedule_server": "runner.acp.tools.schedule_server",
+    "cowboy.runner.acp.schedule_tool": "runner.acp.tools.schedule_tool",
+    "cowboy.runner.acp.session": "runner.acp.session.selectors",
+    "cowboy.runner.acp.settings": "runner.acp.session.settings",
+    "cowboy.runner.acp.steering_run": "runner.runs.steering_run",
+    "cowboy.runner.acp.tools.diffs": "runner.replies.diffs",
+    "cowboy.runner.acp.work_run": "runner.runs.work_run",
+    "cowboy.runner.acp.workspace": "runner.projects.workspace",
+    "cowboy.runner.audio": "runner.voice.audio",
+    "cowboy.runner.audio_lengths": "runner.voice.audio_lengths",
+    "cowboy.runner.base_run": "runner.runs.base_run",
+    "cowboy.runner.book": "runner.active_runs",
+    "cowboy.runner.cgroup": "runner.supervision.cgroup",
+    "cowboy.runner.configured": "cowboy.runner_plans",
+    "cowboy.runner.containment": "runner.supervision.containment",
+    "cowboy.runner.directories": "runner.storage.directories",
+    "cowboy.runner.domain": "runner.protocol.messages",
+    "cowboy.runner.failure_cause": "runner.replies.failure_cause",
+    "cowboy.runner.frames": "runner.protocol.frames",
+    "cowboy.runner.handoff.run": "runner.runs.handoff_run",
+    "cowboy.runner.inherited": "runner.environment",
+    "cowboy.runner.orders": "runner.protocol.orders",
+    "cowboy.runner.outcome": "runner.replies.outcome",
+    "cowboy.runner.plan": "runner.protocol.plan",
+    "cowboy.runner.processes": "runner.supervision.processes",
+    "cowboy.runner.proof": "runner.supervision.verify_exit",
+    "cowboy.runner.protocol": "runner.protocol.messages",
+    "cowboy.runner.recovery": "runner.supervision.recovery",
+    "cowboy.runner.report": "runner.protocol.report",
+    "cowboy.runner.request_parts": "runner.protocol.request_parts",
+    "cowboy.runner.restart_lock": "runner.protocol.restart_lock",
+    "cowboy.runner.run": "runner.runs.exec_run",
+    "cowboy.runner.run_kinds": "runner.runs.kinds",
+    "cowboy.runner.spawn": "runner.supervision.spawn",
+    "cowboy.runner.spool": "runner.storage.spool",
+    "cowboy.runner.store": "runner.supervision.store",
+    "cowboy.runner.tamq_client": "runner.runs.tamq_client",
+    "cowboy.runner.transcriber": "runner.runs.transcriber",
+    "cowboy.runner.transport": "runner.server",
+    "cowboy.runner.voice_run": "runner.runs.voice_run",
+    "cowboy.runner.voice_texts": "runner.voice.voice_texts",
+    "cowboy.runner.wake": "runner.runs.wake",
+    "cowboy.runner.watched": "runner.tasks",
     "cowboy.runner_client": "cowboy.daemon.runner_client",
     "cowboy.session": "cowboy.engine.session",
+    "cowboy.shapes": "core.shapes",
     "cowboy.store": "cowboy.engine.store",
+    "cowboy.system_prompt": "runner.vendors.system_prompt",
     "cowboy.tamqfacts": "cowboy.doctor.collect_tamq",
     "cowboy.tick": "cowboy.engine.tick",
     "cowboy.transport": "cowboy.streams.consumer",
@@ -203,6 +246,17 @@ RENAMED = {
     "local.agents.a2a_script": "local.testing.a2a_script",
     "local.agents.a2a_tasks": "local.testing.a2a_tasks",
     "local.agents.acp_scripted": "local.testing.acp_scripted",
+    "local.agents.chat": "chat_agent.main",
+    "local.agents.chat_commands": "chat_agent.commands",
+    "local.agents.chat_date": "chat_agent.dates",
+    "local.agents.chat_encodings": "chat_agent.charsets",
+    "local.agents.chat_history": "chat_agent.history",
+    "local.agents.chat_message": "chat_agent.message",
+    "local.agents.chat_overflow": "chat_agent.overflow",
+    "local.agents.chat_reasoning": "chat_agent.reasoning",
+    "local.agents.chat_tokens": "chat_agent.tokens",
+    "local.agents.chat_vision": "chat_agent.vision",
+    "local.agents.chat_waits": "chat_agent.waits",
     "local.bridge_stack": "local.stack.bridge",
     "local.checker": "demo.checker",
     "local.checker.evidence": "demo.checker.evidence",
@@ -297,6 +351,12 @@ RENAMED = {
     "tamq.transport": "tamq.daemon.server",
     "tamq.wire": "tamq.protocol.frames",
 }
+# Packages that moved with all their modules, except for those above. The first match wins.
+MOVED_PACKAGES = {
+    "cowboy.runner.acp.workspaces": "runner.projects",
+    "cowboy.runner": "runner",
+    "cowboy.vendors": "runner.vendors",
+}
 
 
 def _read_names() -> dict[str, dict[str, str]]:
@@ -315,6 +375,14 @@ def _read_names() -> dict[str, dict[str, str]]:
 
 
 _NAMES = _read_names()
+
+
+def _follow_package(name: str) -> str | None:
+    """Return where a module is now, if it has moved along with its package."""
+    for old, new in MOVED_PACKAGES.items():
+        if f"{name}.".startswith(f"{old}."):
+            return new + name.removeprefix(old)
+    return None
 
 
 def _warn(old: str, new: str, stacklevel: int) -> None:
@@ -433,16 +501,40 @@ class _ForwardingLoader(SourceFileLoader):
 class _AliasLoader(SourceFileLoader):
     """Make an old module name refer to the new module itself, so that both share their state."""
 
+    def __init__(self, fullname: str, new: str) -> None:
+        super().__init__(fullname, __file__)
+        self._new = new
+
     def exec_module(self, module: ModuleType) -> None:
-        old = self.name.removeprefix("corral.")
-        _warn(old, RENAMED[old], stacklevel=2)
-        sys.modules[self.name] = importlib.import_module(f"corral.{RENAMED[old]}")
+        _warn(self.name.removeprefix("corral."), self._new, stacklevel=2)
+        sys.modules[self.name] = importlib.import_module(f"corral.{self._new}")
 
     def get_code(self, fullname: str) -> CodeType:
         """Serve `python -m OLD_NAME`."""
-        new = f"corral.{RENAMED[fullname.removeprefix('corral.')]}"
+        new = f"corral.{self._new}"
         source = f"import runpy; runpy.run_module({new!r}, run_name='__main__', alter_sys=True)"
         return compile(source, self.path, "exec")
+
+
+class _MovedPackageLoader(SourceFileLoader):
+    """Serve a moved package as an empty one, whose aliases cannot hide the new one's modules."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        if self.name.removeprefix("corral.") in RENAMED:  # it was a module at first
+            vars(module)["__getattr__"] = lambda name: _forward(module, name)
+
+
+def _find_moved(name: str, moved: str) -> ModuleSpec | None:
+    """Find a module below a moved package's old name."""
+    fullname = f"corral.{name}"
+    new = RENAMED.get(name, moved)
+    folder = "/".join([__file__.rpartition("/")[0], *moved.split(".")[:-1]])
+    found = PathFinder.find_spec(moved.rpartition(".")[2], [folder])
+    if found and found.submodule_search_locations:
+        return ModuleSpec(fullname, _MovedPackageLoader(fullname, __file__), is_package=True)
+    if found or name in RENAMED:
+        return ModuleSpec(fullname, _AliasLoader(fullname, new), origin=__file__)
+    return None
 
 
 class Finder:
@@ -452,13 +544,17 @@ class Finder:
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         package, _, name = fullname.partition(".")
-        if package != "corral" or not (name in RENAMED or name in _NAMES):
+        if package != "corral":
+            return None
+        if moved := _follow_package(name):
+            return _find_moved(name, moved)
+        if not (name in RENAMED or name in _NAMES):
             return None
         spec = PathFinder.find_spec(fullname, path, target)
         # Below the alias of a package, the search finds a moved module's file under its old name.
         if spec and name in RENAMED and not spec.submodule_search_locations:
             spec = None
         if spec is None or spec.origin is None:
-            return ModuleSpec(fullname, _AliasLoader(fullname, __file__), origin=__file__)
+            return ModuleSpec(fullname, _AliasLoader(fullname, RENAMED[name]), origin=__file__)
         spec.loader = _ForwardingLoader(fullname, spec.origin)
         return spec

@@ -70,7 +70,7 @@ packages.buildPythonApplication {
   pythonImportsCheck = [
     "corral.bridge.main"
     "corral.cowboy.main"
-    "corral.cowboy.runner"
+    "corral.runner"
     "corral.gateway.main"
     "corral.main"
     "corral.tamq.main"

@@ -11,8 +11,8 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from corral.cowboy.runner.network.plan import Egress, NetworkPlan
-from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.runner.network.plan import Egress, NetworkPlan
+from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from tests.bench.figures import take_median
 from tests.bench.report import Bounds, finish, judged, listed, show_bounds
 

@@ -7,9 +7,9 @@ import sys
 import uuid
 from pathlib import Path
 
-from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.topology import IMPORT_ROOT
+from corral.runner.sandbox.confinement import SandboxPlan
 from tests.contract.kit import AGENT, PAIRS, House
 
 PATIENCE_S = 90

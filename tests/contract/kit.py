@@ -20,7 +20,6 @@ from typing import Any, Self, TypeVar
 from corral.core.settings import load
 from corral.cowboy.config import SourceConfig, parse_sources
 from corral.cowboy.daemon.service import Daemon
-from corral.cowboy.runner.supervision import processes
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams.connection import Wire, connection_to
 from corral.demo.checker.evidence import Effect
@@ -28,6 +27,7 @@ from corral.demo.checker.ledger import copy_ledger, read_effects
 from corral.demo.deployment import Deployment
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, RUNNER, Options
+from corral.runner.supervision import processes
 from tests import suites
 from tests.contract.streams import (
     AGENT,

@@ -4,12 +4,12 @@ import re
 
 import pytest
 
-from corral.cowboy.runner.acp.crashpoints import HOSTS_GRANTED
-from corral.cowboy.runner.homes.registry import CARRIED
-from corral.cowboy.runner.network.plan import NetworkPlan
-from corral.cowboy.runner.sandbox.confinement import HomesPlan
 from corral.local.servers.wait import until_true
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
+from corral.runner.crashpoints import HOSTS_GRANTED
+from corral.runner.homes.registry import CARRIED
+from corral.runner.network.plan import NetworkPlan
+from corral.runner.sandbox.confinement import HomesPlan
 from tests.contract.agents import (
     AgentChannel,
     confine_runner,
@@ -21,8 +21,8 @@ from tests.contract.agents import (
 from tests.harness.agents.lab import write
 from tests.harness.armed import alive
 from tests.harness.inbound.boundaries import ACP
-from tests.unit.cowboy.runner.turns.conftest import STUB
-from tests.unit.cowboy.runner.turns.test_isolation import request_hosts
+from tests.unit.runner.turns.conftest import STUB
+from tests.unit.runner.turns.test_isolation import request_hosts
 
 
 def in_turn(points):

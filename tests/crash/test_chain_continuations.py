@@ -17,7 +17,7 @@ from tests.crash.test_chain_acp import room
 from tests.crash.test_chain_steering import StubChain
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.chain.stack import PATIENCE_S
-from tests.unit.cowboy.runner.turns.test_continuations import CLAUDE
+from tests.unit.runner.turns.test_continuations import CLAUDE
 
 __all__ = ["room"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -8,8 +8,8 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge.wait_causes import TEXTS, Cause
+from corral.core import control_socket
 from corral.core.wire.waits import Wait
-from corral.cowboy import control_socket
 from corral.local.stack.bridge import TRIAL_SETTINGS
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.crash.test_chain_acp import GHOST, AcpChain, Room

@@ -9,16 +9,16 @@ import pytest_asyncio
 from corral.bridge import crashpoints as bridge
 from corral.bridge.ledger import steering
 from corral.cowboy import crashpoints as cowboy
-from corral.cowboy.runner.acp.steering_run import STEERED
 from corral.gateway import crashpoints as gateway
 from corral.local.servers.wait import until_async, until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from corral.local.stack.gateway import GATEWAY
+from corral.runner.runs.steering_run import STEERED
 from tests.crash.test_chain_acp import room
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
-from tests.unit.cowboy.runner.turns.conftest import STUB
+from tests.unit.runner.turns.conftest import STUB
 
 __all__ = ["room"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -11,19 +11,19 @@ from nio import EnableEncryptionBuilder
 from corral.bridge import crashpoints
 from corral.bridge.intake.background import texts
 from corral.bridge.intake.retries import GO_ON
-from corral.cowboy.runner.acp.work_run import STOPPED
 from corral.local.servers.redis import write_private
 from corral.local.servers.wait import until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY, SOURCE
+from corral.runner.runs.work_run import STOPPED
 from tests.crash.test_chain_acp import GHOST, Room
 from tests.crash.test_chain_continuations import make_due, query
 from tests.crash.test_chain_steering import StubChain
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import NioPerson, ok, shown
 from tests.harness.chain.stack import PATIENCE_S
-from tests.unit.cowboy.runner.turns.test_background_work import (
+from tests.unit.runner.turns.test_background_work import (
     CLAUDE,
     SLEEP,
     TIMER,
@@ -31,7 +31,7 @@ from tests.unit.cowboy.runner.turns.test_background_work import (
     sdk_message,
     update,
 )
-from tests.unit.cowboy.runner.turns.test_stops import is_alive
+from tests.unit.runner.turns.test_stops import is_alive
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 RUNNING = sdk_message(subtype="session_state_changed", state="running")

@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from corral.cowboy.runner.supervision import processes
 from corral.demo.checker.evidence import Evidence
 from corral.demo.checker.inbound import reconcile
 from corral.demo.checker.ledger import read_effects
@@ -24,6 +23,7 @@ from corral.demo.scenarios.collect import collect
 from corral.demo.workload import send_all
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Options
+from corral.runner.supervision import processes
 from tests.harness.inbound import boundaries
 from tests.harness.inbound.trial import Trial, edit_for, launch_for
 

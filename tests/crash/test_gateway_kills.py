@@ -14,7 +14,7 @@ import pytest
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.ports import Canceled, Submission, Task, TaskState, TaskView
 from corral.core import crashpoints
-from corral.cowboy.control_socket import ask
+from corral.core.control_socket import ask
 from corral.gateway import crashpoints as points
 from corral.gateway.domain import late_task_id
 from corral.local.servers.wait import until_async, until_true

@@ -11,12 +11,12 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import crashpoints as bridge
-from corral.cowboy.runner.acp.crashpoints import SESSION_CREATED
-from corral.cowboy.runner.handoff import commands, handlers, records
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from corral.local.stack.gateway import GATEWAY
 from corral.local.stack.operator_env import write_exports
+from corral.runner.crashpoints import SESSION_CREATED
+from corral.runner.handoff import commands, handlers, records
 from tests.contract.local.kit import Shell
 from tests.crash.test_chain_acp import GHOST
 from tests.harness.agents.lab import write
@@ -24,7 +24,7 @@ from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import NioPerson, shown
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
-from tests.unit.cowboy.runner.turns.test_handoff import CLAUDE, DESK_ID
+from tests.unit.runner.turns.test_handoff import CLAUDE, DESK_ID
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 WAITING = "open in a terminal"

@@ -7,9 +7,9 @@ import time
 import pytest
 
 from corral.core.wire import status_facts
-from corral.cowboy.runner.restart_lock import announce_restart
 from corral.local.servers.wait import at, until_async, until_true
 from corral.local.stack.cowboy import RUNNER
+from corral.runner.protocol.restart_lock import announce_restart
 from tests.contract.agents import AGENT, AgentChannel, house_with, lines
 from tests.crash.test_chain_acp import GHOST, Room
 from tests.crash.test_chain_continuations import DUE, WAITING, make_due, query

@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from corral.core.wire.usage_limits import find_reset
-from corral.cowboy.runner.acp.output.transcript import CUT_OFF
-from corral.cowboy.runner.acp.run import EMPTY_RESPONSE
+from corral.runner.acp.output.transcript import CUT_OFF
+from corral.runner.runs.acp_run import EMPTY_RESPONSE
 from tests.contract.agents import AgentChannel, house_with
 from tests.crash.test_real_agents import CLAUDES, PRESETS, share_channels
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, find_preset, write

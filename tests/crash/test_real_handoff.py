@@ -22,7 +22,7 @@ from tests.crash.test_real_sandbox import open_shell
 from tests.harness.agents.lab import ENVIRONMENT, AgentLab, home_files, write, write_script
 from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
-from tests.unit.cowboy.runner.turns.test_clones import COMMIT
+from tests.unit.runner.turns.test_clones import COMMIT
 
 SCOUT = ghost_of("scout")
 NEVER_ASK = {"claude": "--permission-mode=acceptEdits", "codex": "--yolo"}

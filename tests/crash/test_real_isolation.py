@@ -11,8 +11,8 @@ import sys
 
 import pytest
 
-from corral.cowboy.providers import PROVIDERS
 from corral.local.servers.wait import until
+from corral.runner.vendors.providers import PROVIDERS
 from tests.contract.local.kit import WAIT_S
 from tests.crash.test_real_private_home import run_script, set_up_account, start_sshd
 from tests.crash.test_real_sandbox import open_shell

@@ -15,8 +15,8 @@ from types import SimpleNamespace
 import pytest
 
 from corral.bridge.ledger.database import Target
-from corral.cowboy.runner.supervision import processes
 from corral.local.servers.postgres import PostgresServer, choose_postgres
+from corral.runner.supervision import processes
 from tests.contract.agents import lines
 from tests.contract.conftest import reachable
 from tests.contract.local.test_account import BOT, accept_chat, alice, bot, server

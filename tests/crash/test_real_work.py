@@ -13,11 +13,11 @@ import pytest_asyncio
 
 from corral.bridge.intake.retries import GO_ON
 from corral.bridge.worker.steps import SILENT
-from corral.cowboy.runner.acp.work.work_log import STARTED
-from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE
+from corral.runner.acp.work.work_log import STARTED
+from corral.runner.sandbox.confinement import SandboxPlan
 from tests.crash.test_chain_acp import GHOST
 from tests.crash.test_chain_work import Chat
 from tests.crash.test_real_agents import PRESETS, share_channels

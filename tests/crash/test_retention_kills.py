@@ -6,7 +6,7 @@ from corral.local.stack.cowboy import RUNNER
 from tests.contract.agents import AgentChannel, house_with
 from tests.crash.test_acp_kills import in_turn
 from tests.harness.inbound.boundaries import UPLOADING
-from tests.unit.cowboy.runner.turns.conftest import STUB
+from tests.unit.runner.turns.conftest import STUB
 
 FILE = {"corral_attachments": '[{"name": "a.txt", "base64": "aGk="}]'}
 

@@ -28,8 +28,8 @@ from tests.harness import armed
 LAUNCHER = "tests.harness.armed"
 COWBOY_MODULES = (
     "corral.cowboy.daemon.service",
-    "corral.cowboy.runner.main",
-    "corral.cowboy.runner.run_kinds",
+    "corral.runner.main",
+    "corral.runner.runs.kinds",
     "corral.cowboy.main",
 )
 PROGRAMS = {

@@ -2,9 +2,9 @@
 
 import json
 
-from corral.cowboy.vendors.default import Freedom
-from corral.cowboy.vendors.registry import VENDORS
 from corral.local.config.mode_warnings import check_agent
+from corral.runner.vendors.default import Freedom
+from corral.runner.vendors.registry import VENDORS
 from tests.nix import hosts
 
 MODES = {

@@ -3,7 +3,7 @@
 import pytest
 from blockbuster import BlockingError
 
-from corral.cowboy.runner.supervision.processes import read_table
+from corral.runner.supervision.processes import read_table
 
 
 @pytest.mark.parametrize("step", ["first", "deactivate", "afterwards"])

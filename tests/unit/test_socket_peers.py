@@ -6,9 +6,9 @@ import stat
 
 import pytest
 
+from corral.core.control_socket import ControlServer
 from corral.core.errors import ConfigError
 from corral.core.system import sockets
-from corral.cowboy.control_socket import ControlServer
 from corral.tamq.daemon import server
 
 RUNNER_UID, OTHER_UID = 4242, 4243

@@ -8,7 +8,7 @@
     command = [
       "${pkgs.python3}/bin/python3"
       "-IS"
-      "${../unit/cowboy/runner/turns/stub_agent.py}"
+      "${../unit/runner/turns/stub_agent.py}"
     ];
     environment.DECISIONS = "/dev/null";
     projects.shop.path = "/srv/shop";

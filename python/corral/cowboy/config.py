@@ -14,9 +14,9 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
 from corral.core.system import sockets
-from corral.cowboy import attachments
-from corral.cowboy.names import DEFAULT_PROJECT, NAME_PART, NAME_PATTERN, is_name
+from corral.core.wire import attachments
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
+from corral.runner.protocol.names import DEFAULT_PROJECT, NAME_PART, NAME_PATTERN, is_name
 
 FILE_NAME = "sources.json"
 FILE_MAX_BYTES = 1024 * 1024

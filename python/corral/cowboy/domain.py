@@ -30,11 +30,12 @@ from enum import StrEnum
 from struct import Struct
 from typing import NamedTuple
 
-from corral.core.ids import digest, hex_id
+from corral.core.failures.texts import AUDIO_NOT_UNDERSTOOD
+from corral.core.ids import digest
+from corral.core.wire import attachments
 from corral.core.wire.commands import LEADING_SETTING_KIND
 from corral.core.wire.steering import STEER_ID, STEER_KIND
 from corral.core.wire.waits import REPORT_FIELD
-from corral.cowboy import attachments
 
 
 class State(StrEnum):
@@ -156,8 +157,7 @@ NOTICES: Mapping[Outcome, str] = {
     Outcome.ATTACHMENTS_INVALID: "The attachments are malformed, or this agent accepts none.",
     Outcome.BACKGROUND_STOPPED: "The agent's background work was stopped, so it will not report on "
     "it. Ask it to check what was done.",
-    Outcome.AUDIO_NOT_UNDERSTOOD: "The audio was not understood, so the agent did not get it. Type "
-    "your message, or add a caption to pass the file on.",
+    Outcome.AUDIO_NOT_UNDERSTOOD: AUDIO_NOT_UNDERSTOOD,
     Outcome.NOT_STEERED: "No running turn could take this message, so the agent did not get it.",
 }
 # These say that nothing ran, which holds only for the turn's last attempt.
@@ -380,11 +380,6 @@ def parse_turn_id(text: str) -> tuple[str, str, int, bytes]:
     """Return the agent, source, stream epoch and packed entry id. Raises ValueError."""
     agent, source, epoch, entry = text.split(".")
     return agent, source, int(epoch), pack_id(entry.encode())
-
-
-def session_id(agent: str, source: str, channel: bytes) -> str:
-    """Stable per source and channel, so that an agent can reopen its session."""
-    return hex_id("cowboy/session/1", agent, source, channel)
 
 
 def classify_id(text: str) -> str:

@@ -149,12 +149,12 @@ def runner(
 
     logs.configure("cowboy-runner", level=log_level)
     from corral.core.system.forked_call import call_in_child
-    from corral.cowboy.runner import main as service
-    from corral.cowboy.runner.environment import Inheritance, for_runs
-    from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
+    from corral.runner import main as service
+    from corral.runner.environment import Inheritance, for_runs
+    from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 
     def read_options() -> service.RunnerOptions:
-        from corral.cowboy.runner.configured import build_plans
+        from corral.cowboy.runner_plans import build_plans
 
         settings = settings_of_host()
         sources = settings.load_sources(agent)

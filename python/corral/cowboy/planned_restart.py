@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.clock import mono_s
+from corral.core.control_socket import ask
 from corral.core.errors import CorralError, UsageError
 from corral.core.system.procfs import read_stat
-from corral.cowboy.control_socket import ask
-from corral.cowboy.domain import State, parse_turn_id, session_id
+from corral.cowboy.domain import State, parse_turn_id
+from corral.runner.protocol.names import session_id
 
 WAIT_MAX_S: Final = 300
 POLL_S: Final = 0.5

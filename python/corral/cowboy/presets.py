@@ -2,8 +2,8 @@
 
 from pydantic import BaseModel, ConfigDict, TypeAdapter
 
-from corral.cowboy.adapters import PRESETS_FILE, format_install_command
 from corral.cowboy.config import AcpRunner
+from corral.runner.vendors.adapters import PRESETS_FILE, format_install_command
 
 
 class Preset(BaseModel):

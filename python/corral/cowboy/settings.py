@@ -15,7 +15,7 @@ from corral.core.redis import urls
 from corral.core.redis.settings import RedisSettings
 from corral.core.system import sockets
 from corral.cowboy.config import FILE_NAME, SourcesFile, load_sources
-from corral.cowboy.names import is_name
+from corral.runner.protocol.names import is_name
 
 # The kernel keeps 108 bytes for a Unix socket's path, its NUL included.
 SOCKET_PATH_MAX_BYTES = sockets.PATH_MAX_BYTES

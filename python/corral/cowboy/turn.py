@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from corral.core.errors import CorralError
 from corral.core.wire.steering import STEER_ID
-from corral.cowboy import late
 from corral.cowboy.domain import TERMINAL, TRANSITIONS, Ack, Kind, Outcome, Slot, State
+from corral.runner.protocol import late
 
 # Precomputed: formatting an enum member costs more than the rest of the key.
 _SLOT_PARTS: Mapping[Slot | None, str] = {slot: f":{slot}:" for slot in (None, *Slot)}

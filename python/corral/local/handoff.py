@@ -15,16 +15,16 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.settings import load
 from corral.core.text import printable
-from corral.cowboy.runner.acp.workspaces.repository import find_worktree
-from corral.cowboy.vendors.default import Vendor
-from corral.cowboy.vendors.registry import VENDORS, find_vendor
-from corral.cowboy.vendors.session_files import SESSION_ID, TURN_BYTES, read_entries
 from corral.local import terminal
 from corral.local.config import advice
 from corral.local.config.description import USER
 from corral.local.config.file import find_path
 from corral.local.desk import dialogue, runners
 from corral.local.desk.runners import Runner
+from corral.runner.projects.repository import find_worktree
+from corral.runner.vendors.default import Vendor
+from corral.runner.vendors.registry import VENDORS, find_vendor
+from corral.runner.vendors.session_files import SESSION_ID, TURN_BYTES, read_entries
 
 TITLE_MAX_CHARS: Final = 20_000  # the runner shortens it, after it has removed secrets
 SHARED_HOME: Final = (

@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.http.proxies import find_proxy
-from corral.cowboy.runner.network.hosts import Host, is_public, parse_entries
-from corral.cowboy.runner.network.plan import NetworkPlan
-from corral.cowboy.runner.network.policy import resolve_host
-from corral.cowboy.runner.sandbox.confinement import SandboxPlan
 from corral.local import terminal
 from corral.local.config.file import add_allowed_hosts
 from corral.local.servers.redis import write_private
+from corral.runner.network.hosts import Host, is_public, parse_entries
+from corral.runner.network.plan import NetworkPlan
+from corral.runner.network.policy import resolve_host
+from corral.runner.sandbox.confinement import SandboxPlan
 
 OFFERS_MAX: Final = 30
 

@@ -10,7 +10,7 @@ import urllib.error
 from typing import Final
 from urllib.parse import urlsplit
 
-from corral.local.agents import chat
+from corral.chat_agent import main as chat
 
 UNAVAILABLE: Final = (502, 503, 504)  # any other status shows that a server is there
 

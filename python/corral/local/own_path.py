@@ -11,10 +11,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from corral.core.system.search_path import filter_path
-from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local import lookup
 from corral.local.stack import location
 from corral.local.stack.agent_path import INSIDE_PATH, OUTSIDE_PATH
+from corral.runner.sandbox.programs import passes_through
 
 
 def build_path(deployments: Sequence[Path] = (), writable: Sequence[Path] = ()) -> str:

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from corral.core.errors import UsageError
-from corral.cowboy.runner.acp.workspaces import git_settings
-from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
-from corral.cowboy.runner.sandbox.system_files import SSH_KEY
+from corral.runner.projects import git_settings
+from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.runner.sandbox.system_files import SSH_KEY
 
 _TIMEOUT_S: Final = 20
 _HOST: Final = r"(?:[^@/]+@)?(?:(\w[\w.-]*)|\[([\da-fA-F:]+)\])"

@@ -13,11 +13,11 @@ from typing import Any, Final
 from corral.core.errors import UnavailableError, UsageError
 from corral.core.system import sockets
 from corral.core.text import printable
-from corral.cowboy.vendors.registry import find_vendor
 from corral.local import hints, lookup, terminal
 from corral.local.desk import dialogue, relay, runners
 from corral.local.desk.runners import Runner
 from corral.local.desk.screen_filter import ScreenFilter
+from corral.runner.vendors.registry import find_vendor
 
 POLL_S: Final = 0.25
 LOCK_WAIT_S: Final = 1.0  # the runner takes the lock briefly, to see whether it is held

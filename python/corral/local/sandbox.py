@@ -14,11 +14,6 @@ from corral.core import files
 from corral.core.errors import CorralError, UsageError
 from corral.core.http import proxies
 from corral.cowboy import strictjson
-from corral.cowboy.runner.network.plan import LOGIN_SUFFIX, REFUSALS_SUFFIX, Egress
-from corral.cowboy.runner.network.refusals import take_refusals
-from corral.cowboy.runner.sandbox.confinement import COMMON_FOLDER, Grant, Sandbox, SandboxPlan
-from corral.cowboy.runner.supervision.processes import die_with_parent
-from corral.cowboy.vendors.registry import VENDORS
 from corral.local import hints, push_access
 from corral.local.config import sandboxes
 from corral.local.host_offers import offer_hosts
@@ -26,6 +21,11 @@ from corral.local.lookup import find_deployment
 from corral.local.servers.redis import write_private
 from corral.local.stack.location import PEOPLE_SUFFIX
 from corral.local.stack.own_agent import INHERITED
+from corral.runner.network.plan import LOGIN_SUFFIX, REFUSALS_SUFFIX, Egress
+from corral.runner.network.refusals import take_refusals
+from corral.runner.sandbox.confinement import COMMON_FOLDER, Grant, Sandbox, SandboxPlan
+from corral.runner.supervision.processes import die_with_parent
+from corral.runner.vendors.registry import VENDORS
 
 INTERRUPTED: Final = 130
 LOGINS: Final = {vendor.program: vendor.login_arguments for vendor in VENDORS}

@@ -33,8 +33,7 @@ from corral.bridge.matrix.messages import (
 from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.sqlfiles import load_sql
-from corral.cowboy import attachments
-from corral.cowboy.system_prompt import is_chat_agent
+from corral.core.wire import attachments
 from corral.local import hints, lookup, say_commands, say_gateway, say_output
 from corral.local.config.last_start import list_last_accounts
 from corral.local.say_output import Output
@@ -45,6 +44,7 @@ from corral.local.stack import lifecycle, trial_room
 from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME, START_TIMEOUT_S, ghost_of
 from corral.local.stack.operator_env import OPERATOR
 from corral.local.stack.topology import load_rendered
+from corral.runner.vendors.system_prompt import is_chat_agent
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
 STARTING_S = 5.0  # time for a `corral up` that has just started to take its lock

@@ -15,7 +15,6 @@ from typing import Any, Final
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.http import proxies
 from corral.cowboy import planned_restart
-from corral.cowboy.runner.restart_lock import announce_restart
 from corral.local import (
     account_up,
     cross_signing,
@@ -35,6 +34,7 @@ from corral.local.stack import daemon_faults, lifecycle, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
 from corral.local.unit_file import UNIT, VARIABLES_FILE
+from corral.runner.protocol.restart_lock import announce_restart
 
 JOURNAL: Final = "journalctl --user -u corral"
 LINGER_FOLDER: Final = Path("/var/lib/systemd/linger")

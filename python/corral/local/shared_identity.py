@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from corral.cowboy.runner.acp.workspaces import git_settings
-from corral.cowboy.runner.directories import write_durably
-from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
-from corral.cowboy.runner.sandbox.imports import read_own
-from corral.cowboy.runner.sandbox.system_files import SSH_KEY
 from corral.local.push_access import ADDRESS_KEYS, GIT_KEYS, ask_git
+from corral.runner.projects import git_settings
+from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.runner.sandbox.imports import read_own
+from corral.runner.sandbox.system_files import SSH_KEY
+from corral.runner.storage.directories import write_durably
 
 _GIT_FILE: Final = ".config/git/config"
 _SSH_KEYWORDS: Final = ("host", "identityfile", "identitiesonly", *ADDRESS_KEYS)

@@ -28,7 +28,7 @@ from tests.contract.local.test_chat_agent import completion, model_api
 from tests.harness.agents.lab import write
 from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
 from tests.lint.repository import ROOT
-from tests.unit.cowboy.runner.turns.test_handoff import CLAUDE
+from tests.unit.runner.turns.test_handoff import CLAUDE
 
 __all__ = ["alice", "bot", "server"]  # fixtures
 

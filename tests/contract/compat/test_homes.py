@@ -10,8 +10,8 @@ from tests.contract.compat.test_deployments import roll_back, run_unit, shell, u
 from tests.contract.compat.test_open_work import Service, ask
 from tests.contract.local.test_several_machines import AgentRoom
 from tests.harness.bridge.homeserver import ready_to_start
-from tests.unit.cowboy.runner.turns.test_background_work import SLEEP, TIMER, run_call
-from tests.unit.cowboy.runner.turns.test_isolation import request_hosts
+from tests.unit.runner.turns.test_background_work import SLEEP, TIMER, run_call
+from tests.unit.runner.turns.test_isolation import request_hosts
 
 __all__ = ["shell"]  # a fixture
 

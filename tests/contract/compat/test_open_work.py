@@ -13,10 +13,10 @@ from datetime import UTC, datetime, timedelta
 import asyncpg
 import pytest
 
-from corral.cowboy.runner.handoff.commands import NO_OFFER
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person
 from corral.local.stack import trial_room
+from corral.runner.handoff.commands import NO_OFFER
 from tests.contract.bridge.ledger.test_automatic_retries import DUE as RETRY_DUE
 from tests.contract.bridge.ledger.test_automatic_retries import WAITING
 from tests.contract.bridge.ledger.test_timed_retries import DUE
@@ -25,8 +25,8 @@ from tests.contract.compat.test_deployments import roll_back, run_unit, shell, u
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_several_machines import AgentRoom
 from tests.harness.bridge.homeserver import ready_to_start
-from tests.unit.cowboy.runner.turns.conftest import STUB
-from tests.unit.cowboy.runner.turns.test_background_work import run_call
+from tests.unit.runner.turns.conftest import STUB
+from tests.unit.runner.turns.test_background_work import run_call
 
 __all__ = ["shell"]  # a fixture
 

@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
-from corral.cowboy.attachments import Attachment
-from corral.cowboy.runner import audio
+from corral.core.wire.attachments import Attachment
+from corral.runner.voice import audio
 
 BURSTS = "-f lavfi -i aevalsrc='random(0)*lt(mod(t,0.3),0.1)':d=5"  # Vorbis switches block sizes
 FORMATS = {

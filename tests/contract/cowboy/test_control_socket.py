@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 from blockbuster import BlockBuster
 
+from corral.core.control_socket import ControlServer, Handler, RemoteError, ask, peer_allowed
 from corral.core.errors import ConfigError, CorralError, UnavailableError
-from corral.cowboy.control_socket import ControlServer, Handler, RemoteError, ask, peer_allowed
 from corral.local.servers.wait import until_true
 
 REPOSITORY = Path(__file__).parents[3]

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from corral.core.control_socket import ControlServer
 from corral.cowboy import planned_restart
-from corral.cowboy.control_socket import ControlServer
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.contract.agents import AgentChannel, house_with, scripted
 from tests.contract.kit import AGENT

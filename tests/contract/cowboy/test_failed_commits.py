@@ -6,12 +6,12 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
-from corral.cowboy import late
-from corral.cowboy.control_socket import RemoteError, ask
+from corral.core.control_socket import RemoteError, ask
 from corral.cowboy.daemon import service
 from corral.cowboy.domain import Ack, State
 from corral.cowboy.engine import engine
-from corral.cowboy.runner.protocol import Finished, Late, Prepared, RunPhase, RunResult, RunState
+from corral.runner.protocol import late
+from corral.runner.protocol.messages import Finished, Late, Prepared, RunPhase, RunResult, RunState
 from tests.contract.kit import AGENT, CAT, TIMEOUT_S, House
 from tests.harness.failing_commits import fail_sqlite_commits
 

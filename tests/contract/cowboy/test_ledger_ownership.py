@@ -8,9 +8,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from corral.core.control_socket import ask
 from corral.core.errors import UnavailableError
 from corral.core.settings import load
-from corral.cowboy.control_socket import ask
 from corral.cowboy.daemon.service import Daemon
 from corral.cowboy.settings import CowboySettings
 from corral.local.agents.scripted import prompt_for

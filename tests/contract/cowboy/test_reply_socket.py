@@ -7,9 +7,9 @@ import pytest
 from click.testing import CliRunner
 
 from corral.core.cli import Output
+from corral.core.control_socket import ControlServer, RemoteError, ask
 from corral.cowboy.cli.post import post
 from corral.cowboy.cli.reply import reply
-from corral.cowboy.control_socket import ControlServer, RemoteError, ask
 from tests.contract.kit import AGENT, TIMEOUT_S, House, only_answer
 
 pytestmark = pytest.mark.suite("quick")

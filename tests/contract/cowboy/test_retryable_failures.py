@@ -8,8 +8,8 @@ from corral.gateway.domain import task_id
 from corral.local.stack.cowboy import RUNNER
 from tests.contract.agents import AgentChannel, house_with
 from tests.contract.cowboy.test_explain import resubmitted
-from tests.unit.cowboy.runner.turns.conftest import STUB
-from tests.unit.cowboy.runner.turns.test_stops import is_alive
+from tests.unit.runner.turns.conftest import STUB
+from tests.unit.runner.turns.test_stops import is_alive
 
 SETTINGS = {"kind": "acp", "command": STUB, "auto_continue": True}
 

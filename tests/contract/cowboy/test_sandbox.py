@@ -10,12 +10,12 @@ import pytest
 
 import corral
 from corral.core.errors import ConfigError
-from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from tests.contract.agents import AgentChannel, confine_runner, files_of, scripted
 from tests.contract.cowboy.test_voice import speak
 from tests.contract.kit import PAIRS, House
 from tests.harness.agents.lab import write
-from tests.unit.cowboy.runner.runner_host import WAIT_S
+from tests.unit.runner.runner_host import WAIT_S
 
 SECRETS = ("work/key", "work/a/b/secret", "shelf/key", "shelf/box/key")
 

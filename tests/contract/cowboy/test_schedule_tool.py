@@ -8,9 +8,9 @@ from mcp import ClientSession, StdioServerParameters
 from mcp.client.stdio import stdio_client
 
 from corral.core.wire.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX
-from corral.cowboy.runner.acp.tools.schedule_server import respond
-from corral.cowboy.runner.acp.tools.schedule_tool import ScheduleTool
-from corral.cowboy.runner.directories import Channel
+from corral.runner.acp.tools.schedule_server import respond
+from corral.runner.acp.tools.schedule_tool import ScheduleTool
+from corral.runner.storage.directories import Channel
 from tests.contract.agents import AgentChannel, house_with, scripted
 
 CONTEXT = {

@@ -12,7 +12,7 @@ from tests.contract.agents import AgentChannel, house_with, lines, scripted
 from tests.contract.kit import AGENT, PAIRS, House
 from tests.harness.armed import alive
 from tests.harness.inbound.boundaries import VOICE
-from tests.unit.cowboy.runner.test_voice_texts import wav
+from tests.unit.runner.test_voice_texts import wav
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 NAME = "Voice message.ogg"

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from corral.cowboy.system_prompt import move_system_prompt
-from corral.local.agents import chat
+from corral.chat_agent import main as chat
 from corral.local.servers.wait import until
+from corral.runner.vendors.system_prompt import move_system_prompt
 from tests.contract.agents import AgentChannel, house_with
 from tests.contract.local.kit import Shell, visible_replies
 from tests.harness.agents.model_server import llama_server

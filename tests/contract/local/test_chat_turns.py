@@ -14,9 +14,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from corral.chat_agent import dates as chat_date
+from corral.chat_agent import main as chat
+from corral.chat_agent.overflow import OVERFLOW_NOTE
 from corral.core.wire.usage_limits import find_reset
-from corral.local.agents import chat, chat_date
-from corral.local.agents.chat_overflow import OVERFLOW_NOTE
 from tests import suites
 from tests.contract.local.test_chat_agent import completion, model_api
 

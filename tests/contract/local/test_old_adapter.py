@@ -3,7 +3,7 @@
 import pytest
 
 from tests.contract.local.kit import Shell
-from tests.unit.cowboy.runner.test_adapter_versions import install
+from tests.unit.runner.test_adapter_versions import install
 
 
 @pytest.mark.suite("ci")

@@ -74,7 +74,7 @@ def _skip_drain() -> None:
 
 def _unknown_never_went() -> None:
     from corral.cowboy.engine.machine import TurnMachine
-    from corral.cowboy.runner.protocol import RunPhase
+    from corral.runner.protocol.messages import RunPhase
 
     run_state = TurnMachine.on_run_state
 
@@ -116,7 +116,7 @@ def _one_lane_each() -> None:
 
 
 def _leader_only() -> None:
-    from corral.cowboy.runner.supervision import containment
+    from corral.runner.supervision import containment
 
     async def proven(self: Any) -> None:
         del self
@@ -131,7 +131,7 @@ def _leader_only() -> None:
 
 
 def _no_recovery() -> None:
-    from corral.cowboy.runner.supervision import recovery
+    from corral.runner.supervision import recovery
 
     async def trusting(records: Any, groups: Any) -> None:
         del records, groups
@@ -140,7 +140,7 @@ def _no_recovery() -> None:
 
 
 def _forget_early() -> None:
-    from corral.cowboy.runner.active_runs import RunTable
+    from corral.runner.active_runs import RunTable
 
     send_result = RunTable._send_result
 

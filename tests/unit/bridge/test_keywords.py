@@ -6,8 +6,8 @@ import pytest
 
 from corral.bridge.chat import keywords
 from corral.core.wire import decisions
-from corral.cowboy.runner.acp.choices import Choice
-from corral.cowboy.runner.acp.questions.approvals import Permission
+from corral.runner.acp.questions.approvals import Permission
+from corral.runner.replies.choices import Choice
 
 KINDS = ("allow_once", "allow_always", "reject_once")
 PHRASES = ("Always", "always allow", "Yes, always!", "ok, thank you", "yes。", "👍🏽👍🏽", "yes👍")

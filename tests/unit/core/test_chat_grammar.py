@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from corral.core.chat.commands import BY_SPELLING, COMMANDS, Handler
 from corral.core.chat.grammar import parse_message, summarise_prompt
 from corral.core.chat.spelling import correct_spelling, find_near_misses
-from corral.cowboy.runner.acp.session.command_handlers import HANDLERS
+from corral.runner.acp.session.command_handlers import HANDLERS
 
 WORDS = [*BY_SPELLING, "plan", "!", "?", ".", ":", " ", " ", "\n", "\u3000", "\uff01"]
 

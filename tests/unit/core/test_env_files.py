@@ -3,8 +3,8 @@
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.cowboy.runner.environment import read_variables
 from corral.local import unit_file
+from corral.runner.environment import read_variables
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from typing import Any
 
 import corral.core
 import corral.cowboy
+import corral.runner
 from corral.bridge.config.schedule_settings import ScheduleSettings
 from corral.bridge.config.webhook_settings import HookSettings
 from corral.bridge.domain import TERMINAL_STATE_OF
@@ -188,14 +189,14 @@ def exit_code(kind: type[CorralError]) -> int:
 
 def error_classes() -> dict[str, type[CorralError]]:
     """The class of each code; where several share one, the class nearest to the base."""
-    for package in (corral.core, corral.cowboy):
+    for package in (corral.core, corral.cowboy, corral.runner):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             importlib.import_module(module.name)
     found: dict[str, type[CorralError]] = {}
     level: list[type[CorralError]] = [CorralError]
     while level:
         for kind in sorted(level, key=lambda kind: kind.__qualname__):
-            if kind.__module__.startswith(("corral.core.", "corral.cowboy.")):
+            if kind.__module__.startswith(("corral.core.", "corral.cowboy.", "corral.runner.")):
                 found.setdefault(kind.code, kind)
         level = [inner for kind in level for inner in kind.__subclasses__()]
     return found

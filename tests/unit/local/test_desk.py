@@ -13,12 +13,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from corral.core.errors import UsageError
-from corral.cowboy.vendors.claude import Claude
-from corral.cowboy.vendors.codex import Codex
 from corral.local import handoff, lookup, resume
 from corral.local.config import advice
 from corral.local.desk.screen_filter import ScreenFilter
 from corral.local.stack import lifecycle, location
+from corral.runner.vendors.claude import Claude
+from corral.runner.vendors.codex import Codex
 from tests.harness.agents.lab import write
 from tests.harness.agents.window import Window
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox
 from corral.local import up_options
 from corral.local.config.file import ConfigFile
+from corral.runner.sandbox.confinement import Grant, Sandbox
 
 FILE = Path("corral.toml")
 TEXT = "# mine\n[agents.scout]\ncommand = ['cat']\nsandbox = true\n"

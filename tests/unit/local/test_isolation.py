@@ -5,13 +5,13 @@ from unittest.mock import Mock
 import pytest
 
 from corral.core.errors import CorralError
-from corral.cowboy.runner.network.hosts import Host, parse_hosts
-from corral.cowboy.runner.network.refusals import append_refusal
 from corral.local import host_offers, sandbox, terminal
 from corral.local.config import isolation, sandboxes
+from corral.runner.network.hosts import Host, parse_hosts
+from corral.runner.network.refusals import append_refusal
 from tests.harness.agents.lab import write
-from tests.unit.cowboy.runner.turns.test_clones import run_script
 from tests.unit.local.test_sandbox import configure as configure  # noqa: PLC0414
+from tests.unit.runner.turns.test_clones import run_script
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from unittest.mock import patch
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.cowboy.runner.sandbox import system_files
 from corral.local import push_access, sandbox, up_options
+from corral.runner.sandbox import system_files
 from tests.harness.agents.lab import write
 
 SETTINGS = ".claude/settings.json"

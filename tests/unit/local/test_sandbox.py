@@ -7,12 +7,12 @@ from click.testing import CliRunner
 
 from corral.core.errors import CorralError
 from corral.cowboy.main import cli
-from corral.cowboy.runner.sandbox.programs import list_program_paths
 from corral.local import sandbox, up_options
 from corral.local.backups.create import _list_outside
 from corral.local.config import sandboxes
 from corral.local.config.agents import read_agent
 from corral.local.stack.cowboy import RUNNER, AgentStack, Options
+from corral.runner.sandbox.programs import list_program_paths
 from tests.harness.agents.lab import write, write_script
 
 
@@ -93,7 +93,7 @@ def test_the_runner_gets_the_plan_and_no_control_socket(configure, tmp_path_fact
     agents = configure("--sandbox -- cat").description.agents
     runner = AgentStack(Options(base=base, agents=agents)).supervisor.services[RUNNER]
     words = runner.command(1)
-    with patch("corral.cowboy.runner.main.main", return_value=0) as serve:
+    with patch("corral.runner.main.main", return_value=0) as serve:
         result = CliRunner().invoke(cli, words[words.index("runner") :], env=runner.environment)
     assert result.exit_code == 0, result.output
     plan = serve.call_args.args[0].inheritance.sandbox.plan

@@ -14,7 +14,6 @@ import pytest
 from click.testing import CliRunner
 
 from corral.cowboy import planned_restart
-from corral.cowboy.runner.restart_lock import is_restarting
 from corral.local import cross_signing, say, service, unit_file
 from corral.local.backups.outside import list_unusable
 from corral.local.lookup import Purpose, find_deployment
@@ -22,6 +21,7 @@ from corral.local.sandbox import read_plan
 from corral.local.servers import config_files
 from corral.local.stack import lifecycle, location
 from corral.main import cli
+from corral.runner.protocol.restart_lock import is_restarting
 
 SYSTEMCTL = '#!/bin/sh\nshift 2\necho "$@" >>"$0.calls"\n[ $1 != show ] || cat "$0.state"\n'
 STOPPED = "ActiveState=inactive\nSubState=dead\nUnitFileState=enabled\n"

@@ -12,7 +12,7 @@
       command = [
         "${pkgs.python3}/bin/python3"
         "-IS"
-        "${../../unit/cowboy/runner/turns/stub_agent.py}"
+        "${../../unit/runner/turns/stub_agent.py}"
       ];
       environment.GIT_CONFIG_GLOBAL = "${pkgs.writeText "scout-gitconfig" ''
         [credential "https://127.0.0.1:1"]

@@ -8,7 +8,7 @@ from click.shell_completion import CompletionItem
 
 from corral.core.cli import EXIT_UNHEALTHY, Output, ProgramGroup, json_option
 from corral.core.errors import CorralError, UsageError
-from corral.cowboy.names import is_name
+from corral.runner.protocol.names import is_name
 
 __all__ = ["EXIT_UNHEALTHY", "EntryGroup", "Output", "json_option"]
 
@@ -116,6 +116,6 @@ def settings_of_host() -> "CowboySettings":
 
 
 def request_daemon(agent: str, request: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
-    from corral.cowboy.control_socket import ask
+    from corral.core.control_socket import ask
 
     return ask(settings_of_host().control_socket(agent), request, timeout_s)

@@ -13,7 +13,7 @@ from corral.cowboy.cli.common import Output, json_option, settings_of_host
 from corral.cowboy.cli.reply import read_body, request_with_retry
 
 if TYPE_CHECKING:
-    from corral.cowboy.redaction import Secrets
+    from corral.runner.replies.redaction import Secrets
 
 # The text and the files travel base64-encoded in one control frame of 1 MiB.
 POST_MAX_BYTES: Final = 700 * 1024
@@ -67,7 +67,7 @@ def post(
     import base64
 
     from corral.core.ids import new_uuid
-    from corral.cowboy.redaction import Secrets, add_withheld_note
+    from corral.runner.replies.redaction import Secrets, add_withheld_note
 
     socket, target = _find_conversation(turn)
     # Only this process has the agent's environment. Corral's own ids are not secrets.
@@ -107,7 +107,7 @@ def _find_conversation(turn: str | None) -> tuple[Path, dict[str, str]]:
     """Return the daemon's socket and the request's fields that name the conversation."""
     from corral.cowboy.doctor.collect_host import unit_settings
     from corral.cowboy.domain import classify_id
-    from corral.cowboy.late import POST_KEY_FILE, POST_PROOF_VARIABLE, POST_SOCKET_VARIABLE
+    from corral.runner.protocol.late import POST_KEY_FILE, POST_PROOF_VARIABLE, POST_SOCKET_VARIABLE
 
     environ = os.environ
     turn = turn or environ.get("CORRAL_TURN_ID")

@@ -58,7 +58,7 @@ def reply(
 
     from corral.cowboy.doctor.collect_host import unit_settings
     from corral.cowboy.domain import parse_turn_id
-    from corral.cowboy.redaction import Secrets
+    from corral.runner.replies.redaction import Secrets
 
     try:
         agent = parse_turn_id(turn_id)[0]
@@ -94,7 +94,7 @@ def read_body(text: tuple[str, ...], file: Path | None) -> bytes:
 
 def request_with_retry(socket: Path, request: dict[str, Any], until_s: float) -> dict[str, Any]:
     """Retry while the daemon is unavailable, until the monotonic clock reaches `until_s`."""
-    from corral.cowboy.control_socket import PeerDeniedError, RemoteError, ask
+    from corral.core.control_socket import PeerDeniedError, RemoteError, ask
 
     while True:
         try:

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Any, Final
 
+from corral.core.control_socket import ask
 from corral.core.errors import CorralError
-from corral.cowboy.control_socket import ask
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams.admin_access import is_set_up, operator_endpoint
 

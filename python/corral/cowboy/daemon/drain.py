@@ -9,10 +9,10 @@ from contextlib import suppress
 from typing import Final
 
 from corral.core import logs
+from corral.core.control_socket import Request
 from corral.core.errors import UnavailableError, UsageError
-from corral.cowboy.control_socket import Request
 from corral.cowboy.daemon.state import DaemonState
-from corral.cowboy.domain import session_id
+from corral.runner.protocol.names import session_id
 
 LEASE_MAX_S: Final = 300
 

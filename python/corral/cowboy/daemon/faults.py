@@ -13,7 +13,7 @@ from corral.core.errors import CorralError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import NOTICES, Outcome
-from corral.cowboy.runner.report import read_report
+from corral.runner.protocol.report import read_report
 
 SQL: Final = load_sql("corral.cowboy", "sql/inquiry.sql")
 FAILURES: Final = (Outcome.FAILED, *health.FAILED_OUTCOMES, *health.UNUSABLE_OUTCOMES)

@@ -15,15 +15,17 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError, UsageError
 from corral.core.ids import digest
 from corral.core.sqlite import SqliteReader
-from corral.cowboy import attachments, crashpoints, late
+from corral.core.wire import attachments
+from corral.cowboy import crashpoints
 from corral.cowboy.daemon.control_handlers import ControlHandlers
 from corral.cowboy.daemon.lookup_handlers import SQL
 from corral.cowboy.daemon.reply_handlers import parse_reply
 from corral.cowboy.daemon.state import LedgerState
-from corral.cowboy.domain import session_id
 from corral.cowboy.engine import late_turns
 from corral.cowboy.engine.engine import Engine
-from corral.cowboy.runner.protocol import RunOutcome, RunResult
+from corral.runner.protocol import late
+from corral.runner.protocol.messages import RunOutcome, RunResult
+from corral.runner.protocol.names import session_id
 
 Request = Mapping[str, Any]
 

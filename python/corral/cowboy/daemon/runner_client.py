@@ -14,9 +14,9 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.chat.grammar import summarise_prompt
 from corral.core.errors import UnavailableError
-from corral.cowboy.runner import protocol as domain
-from corral.cowboy.runner.frames import FrameError, FrameSplitter
-from corral.cowboy.runner.protocol import (
+from corral.runner.protocol import messages as domain
+from corral.runner.protocol.frames import FrameError, FrameSplitter
+from corral.runner.protocol.messages import (
     Clone,
     Clones,
     Hello,

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.core.clock import SystemClock
+from corral.core.control_socket import ControlServer
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError
 from corral.core.notify import Notifier
@@ -17,24 +18,24 @@ from corral.core.system import sockets
 from corral.core.system.allocator import release_large_blocks
 from corral.core.system.garbage import limit_collections
 from corral.cowboy import crashpoints
-from corral.cowboy.control_socket import ControlServer
 from corral.cowboy.daemon.control_handlers import ControlHandlers
 from corral.cowboy.daemon.drain import Drain
 from corral.cowboy.daemon.lookup_handlers import LookupHandlers
 from corral.cowboy.daemon.post_handlers import PostHandlers
 from corral.cowboy.daemon.reply_handlers import ReplyHandlers
 from corral.cowboy.daemon.runner_client import RunnerClient
-from corral.cowboy.domain import session_id, unpack_id
+from corral.cowboy.domain import unpack_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
 from corral.cowboy.engine.session import Session
 from corral.cowboy.engine.store import APPLICATION_ID, RowCounter, open_ledger
 from corral.cowboy.engine.tick import Shared
-from corral.cowboy.runner.protocol import PrepareRequest, RunnerEvent
 from corral.cowboy.settings import CowboySettings, agent_username
 from corral.cowboy.streams.connection import Wire
 from corral.cowboy.turn import Turn
+from corral.runner.protocol.messages import PrepareRequest, RunnerEvent
+from corral.runner.protocol.names import session_id
 
 GC_AFTER_OBJECTS = 10_000  # the default of 700 would scan every batch of entries several times
 

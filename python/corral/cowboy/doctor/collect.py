@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from corral import __version__
 from corral.core.clock import wall_ms
+from corral.core.control_socket import ask
 from corral.core.errors import CorralError
 from corral.core.sqlite import migrations
 from corral.cowboy.config import GROUP, SourceConfig
-from corral.cowboy.control_socket import ask
 from corral.cowboy.doctor import collect_host, collect_tamq, commands, storage
 from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS, CLAIMED_STATES
 from corral.cowboy.doctor.facts import Consumer, DaemonFacts, Examined, RedisFacts, StreamFacts

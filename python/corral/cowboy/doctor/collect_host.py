@@ -13,9 +13,9 @@ from corral.core.errors import ConfigError, CorralError
 from corral.core.files import read_config
 from corral.cowboy.doctor.commands import DEFAULT_PATH
 from corral.cowboy.doctor.facts import DiskFact, FileFact, LedgerFile, NamespaceFacts
-from corral.cowboy.runner.report import read_report
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams import netns
+from corral.runner.protocol.report import read_report
 
 EGRESS_TIMEOUT_S: Final = 2.0
 WAL_FRAMES_MAX: Final = 200_000

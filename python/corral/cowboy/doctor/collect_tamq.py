@@ -6,7 +6,7 @@ from pathlib import Path
 
 from corral.cowboy.config import SourceConfig, TamqRunner
 from corral.cowboy.doctor.facts import TamqFacts
-from corral.cowboy.runner.tamq_client import RequestError, send_request
+from corral.runner.runs.tamq_client import RequestError, send_request
 
 
 def collect_sessions(

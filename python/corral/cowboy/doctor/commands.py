@@ -12,7 +12,7 @@ from pathlib import Path
 
 from corral.core.diagnosis.findings import Finding, warning
 from corral.cowboy.config import SourceConfig
-from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT
+from corral.runner.protocol.plan import DEFAULT_ENVIRONMENT
 
 DEFAULT_PATH = DEFAULT_ENVIRONMENT[b"PATH"].decode()
 _INSTALL = "install the program, or give its absolute path"

@@ -28,7 +28,9 @@ from corral.cowboy.engine.outgoing import Outgoing
 from corral.cowboy.engine.phases import Phases
 from corral.cowboy.engine.store import Note, Position, SourceLedger
 from corral.cowboy.engine.tick import Command, Event, Shared, Tick
-from corral.cowboy.runner.protocol import (
+from corral.cowboy.streams.connection import RedisFault
+from corral.cowboy.turn import Turn
+from corral.runner.protocol.messages import (
     Finished,
     Late,
     Prepared,
@@ -37,8 +39,6 @@ from corral.cowboy.runner.protocol import (
     RunnerEvent,
     RunState,
 )
-from corral.cowboy.streams.connection import RedisFault
-from corral.cowboy.turn import Turn
 
 PURGE_ROWS = 1_000  # rows scanned per purge
 PURGE_INTERVAL_MS = 1_000

@@ -1,11 +1,12 @@
 """Record late output as turns that start in `replying`. Every function runs inside a tick."""
 
-from corral.cowboy import crashpoints, late
+from corral.cowboy import crashpoints
 from corral.cowboy.domain import Ack, Kind, parse_turn_id
 from corral.cowboy.engine.intake import Lookup
 from corral.cowboy.engine.machine import TurnMachine
-from corral.cowboy.runner.protocol import Late, RunResult
 from corral.cowboy.turn import Turn
+from corral.runner.protocol import late
+from corral.runner.protocol.messages import Late, RunResult
 
 UNSENT_MAX_BYTES = 16 * 1024 * 1024
 

@@ -7,10 +7,10 @@ runner orders, acknowledgements and outbox entries. The caller commits the batch
 from collections.abc import Callable
 
 from corral.core.errors import UsageError
-from corral.core.wire import leftovers, waits
+from corral.core.wire import attachments, leftovers, waits
 from corral.core.wire.status_facts import FACTS_FIELD, StatusFacts
 from corral.core.wire.waits import Wait
-from corral.cowboy import attachments, crashpoints
+from corral.cowboy import crashpoints
 from corral.cowboy.config import (
     AckPolicy,
     AcpRunner,
@@ -40,7 +40,8 @@ from corral.cowboy.domain import (
     State,
 )
 from corral.cowboy.engine.open_turns import Batch, OpenTurns, retry_delay_ms
-from corral.cowboy.runner.protocol import (
+from corral.cowboy.turn import Turn
+from corral.runner.protocol.messages import (
     AGENT_BUSY,
     CHANNEL_BUSY,
     IN_TERMINAL,
@@ -50,7 +51,6 @@ from corral.cowboy.runner.protocol import (
     RunPhase,
     RunResult,
 )
-from corral.cowboy.turn import Turn
 
 # Temporary reasons for which the runner refuses to start a run.
 TRANSIENT_REFUSALS = (

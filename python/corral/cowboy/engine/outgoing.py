@@ -7,12 +7,11 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from corral.core import logs
-from corral.core.wire import leftovers, status_facts, waits
+from corral.core.wire import attachments, leftovers, status_facts, waits
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.decisions import CLOSED
 from corral.core.wire.status_facts import FACTS_FIELD, Failure, StatusFacts
 from corral.core.wire.usage_limits import find_reset_ms
-from corral.cowboy import attachments, late
 from corral.cowboy.domain import (
     COST_FIELD,
     HEARD_FIELD,
@@ -39,6 +38,7 @@ from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.streams.consumer import BATCH_BYTES, SETTLE_MAX, Effect, Settled, Settlement
 from corral.cowboy.turn import Turn
+from corral.runner.protocol import late
 
 NOT_NOW_RETRY_MS = 500
 PROGRESS_BACKLOG_MAX = 16  # packets; progress is dropped while more than this wait for Redis

@@ -6,9 +6,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from corral.core.clock import wall_ms
+from corral.core.control_socket import RemoteError, ask
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.cowboy.config import SourceConfig
-from corral.cowboy.control_socket import RemoteError, ask
 from corral.cowboy.domain import classify_id, parse_turn_id, unpack_id
 from corral.cowboy.explain import collect_redis, retries
 from corral.cowboy.explain.facts import CHECK_RETRY, Evidence, Known, Seen

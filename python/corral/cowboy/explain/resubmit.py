@@ -9,8 +9,9 @@ from typing import Any, ClassVar, Final
 
 from corral.core.errors import UsageError
 from corral.core.ids import hex_id
-from corral.cowboy import attachments, late
+from corral.core.wire import attachments
 from corral.cowboy.explain.facts import Evidence, Known
+from corral.runner.protocol import late
 
 RECONCILED_MAX_BYTES: Final = 1_000
 _STILL: Final[Mapping[str, str]] = {

@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from corral.cowboy import late
 from corral.cowboy.domain import NOT_RUN_OUTCOMES, has_earlier_run, pack_id
 from corral.cowboy.explain.facts import Delivery, Known, Pending, Queued, Seen
+from corral.runner.protocol import late
 
 SIDE_EFFECTS: Final = (
     "the agent's own session, which may still be working on it",

@@ -13,7 +13,7 @@ from importlib.resources import files
 from itertools import chain
 from typing import Any, Protocol
 
-from corral.cowboy import attachments
+from corral.core.wire import attachments
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.domain import Entry, pack_id, unpack_id
 from corral.cowboy.streams.connection import (

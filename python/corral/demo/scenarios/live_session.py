@@ -15,7 +15,6 @@ from typing import Any, Final, Self
 
 import redis
 
-from corral.cowboy.runner.wake import CLIENT_ID
 from corral.demo.checker.evidence import Effect, TurnRow
 from corral.demo.checker.ledger import copy_ledger, read_effects, read_ledger
 from corral.demo.checker.mentions import LIVE
@@ -28,6 +27,7 @@ from corral.local.servers import wait
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.cowboy import DAEMON, RUNNER, plain_launch
 from corral.local.stack.gateway import SOURCE
+from corral.runner.runs.wake import CLIENT_ID
 from corral.tamq.client import AsyncClient
 from corral.tamq.errors import TamqError
 

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from corral.bridge.domain import OPEN, State
+from corral.core.control_socket import ask
 from corral.core.errors import CorralError
-from corral.cowboy.control_socket import ask
 from corral.demo.checker.evidence import Evidence
 from corral.demo.checker.mentions import (
     ANSWER,

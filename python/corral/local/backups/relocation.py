@@ -7,12 +7,12 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from corral.core import files
-from corral.cowboy.runner.homes.sessions import relocate_sessions
-from corral.cowboy.vendors.claude import LOCAL_RULES
 from corral.local.backups.layout import list_homes
 from corral.local.config.edited import list_edited
 from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
+from corral.runner.homes.sessions import relocate_sessions
+from corral.runner.vendors.claude import LOCAL_RULES
 
 DESCRIPTIONS: Final = ("corral.toml", ".corral.toml.generated", "agent.json")
 CLONE_SETTINGS: Final = (".git/config", LOCAL_RULES)

@@ -18,13 +18,13 @@ from corral.bridge.settings import AgentSettings
 from corral.core.errors import ConfigError
 from corral.cowboy import presets, strictjson
 from corral.cowboy.config import McpServer, Runner, SourceConfig, Text
-from corral.cowboy.runner.network.hosts import parse_entry
 from corral.local.config.expanded_presets import find_preset, fold_preset, is_complete, read_preset
 from corral.local.config.paths import locate, locate_command
 from corral.local.stack import own_agent
 from corral.local.stack.own_agent import Chat, OwnAgent
 from corral.local.stack.topology import render_source
 from corral.local.tools import installations
+from corral.runner.network.hosts import parse_entry
 
 
 class LocalKeys(BaseModel):

@@ -11,7 +11,6 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.errors import ConfigError
 from corral.core.settings import load
 from corral.core.times.recurrence import find_local_zone
-from corral.cowboy.names import is_name
 from corral.gateway.settings import GatewaySettings
 from corral.local.config import accounts, agents, agents_only
 from corral.local.config.paths import locate_files
@@ -20,6 +19,7 @@ from corral.local.stack import agent_host
 from corral.local.stack.bridge import AGENT_NAME as ECHO
 from corral.local.stack.bridge import PERSON, SERVER_NAME, room_alias
 from corral.local.stack.own_agent import OwnAgent
+from corral.runner.protocol.names import is_name
 
 NAMED_TABLES: Final = ("agents", "schedules", "webhooks")
 SERVICE_TABLES: Final = ("bridge", "gateway", "synapse")

@@ -18,7 +18,6 @@ from typing import Final, Self
 from corral.core import files
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, CorralError
-from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local.config import (
     accounts,
     agents,
@@ -45,6 +44,7 @@ from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, own_agent
 from corral.local.stack.bridge import A2A_NAME
 from corral.local.stack.own_agent import OwnAgent
+from corral.runner.sandbox.programs import passes_through
 
 FILE_NAME: Final = "corral.toml"
 LINK_NAME: Final = "config-path"  # names the file of the last --config

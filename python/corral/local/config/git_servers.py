@@ -4,12 +4,12 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from corral.cowboy.runner.acp.workspaces import git_settings
-from corral.cowboy.runner.network.hosts import Host, parse_host, parse_url
-from corral.cowboy.runner.sandbox.confinement import Sandbox
-from corral.cowboy.runner.sandbox.layout import is_within
-from corral.cowboy.runner.sandbox.programs import trace_links
 from corral.local.push_access import ask_git, parse_server, read_ssh_options
+from corral.runner.network.hosts import Host, parse_host, parse_url
+from corral.runner.projects import git_settings
+from corral.runner.sandbox.confinement import Sandbox
+from corral.runner.sandbox.layout import is_within
+from corral.runner.sandbox.programs import trace_links
 
 
 def list_servers(repository: Path, variables: Mapping[str, str]) -> list[Host]:

@@ -11,12 +11,9 @@ from typing import Any, Final
 
 from corral.core import files
 from corral.core.errors import ConfigError, CorralError
+from corral.core.shapes import parse_object
 from corral.core.sqlfiles import load_sql
 from corral.cowboy import strictjson
-from corral.cowboy.runner.directories import make_private, write_durably
-from corral.cowboy.runner.network.plan import LOGIN_SUFFIX
-from corral.cowboy.runner.sandbox.confinement import HomesPlan, SandboxPlan
-from corral.cowboy.shapes import parse_object
 from corral.gateway import domain
 from corral.local import shared_identity
 from corral.local.config import accounts
@@ -27,6 +24,9 @@ from corral.local.stack.bridge import PERSON
 from corral.local.stack.gateway import CLIENT
 from corral.local.stack.location import PEOPLE_SUFFIX
 from corral.local.stack.own_agent import OwnAgent
+from corral.runner.network.plan import LOGIN_SUFFIX
+from corral.runner.sandbox.confinement import HomesPlan, SandboxPlan
+from corral.runner.storage.directories import make_private, write_durably
 
 SQL: Final = load_sql("corral.local", "sql/homes.sql")
 RECORD_FILE: Final = "owner.json"

@@ -13,19 +13,19 @@ from typing import Final
 from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.http import proxies
-from corral.cowboy.providers import PROVIDERS
-from corral.cowboy.redaction import LOGIN_FILES, Secrets
-from corral.cowboy.runner.acp.tools import mcp
-from corral.cowboy.runner.network import apis, launch, refusals
-from corral.cowboy.runner.network.hosts import Host, parse_entries, parse_url
-from corral.cowboy.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
-from corral.cowboy.runner.sandbox.confinement import Sandbox, SandboxPlan
-from corral.cowboy.runner.sandbox.system_files import SSH_KEY
-from corral.cowboy.vendors.registry import find_command_vendor
 from corral.local import hints
 from corral.local.config import git_servers, key_copies
 from corral.local.notes import print_note, print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
+from corral.runner.acp.tools import mcp
+from corral.runner.network import apis, launch, refusals
+from corral.runner.network.hosts import Host, parse_entries, parse_url
+from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
+from corral.runner.replies.redaction import LOGIN_FILES, Secrets
+from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.runner.sandbox.system_files import SSH_KEY
+from corral.runner.vendors.providers import PROVIDERS
+from corral.runner.vendors.registry import find_command_vendor
 
 DAY_S: Final = 86_400
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from corral.cowboy.runner.network.apis import KEY_MIN_CHARS
-from corral.cowboy.runner.sandbox.confinement import SandboxPlan
+from corral.runner.network.apis import KEY_MIN_CHARS
+from corral.runner.sandbox.confinement import SandboxPlan
 
 SEARCH_MAX_S: Final = 2.0  # of CPU and disk, at each start
 FILE_MAX_BYTES: Final = 32 * 1024 * 1024

@@ -11,11 +11,11 @@ from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.text import printable
 from corral.cowboy.config import load_sources
-from corral.cowboy.vendors.default import Freedom
-from corral.cowboy.vendors.modes import find_freedom
-from corral.cowboy.vendors.registry import find_command_vendor
 from corral.local.config.sandboxes import list_stored
 from corral.local.stack.lifecycle import LOCK_FILE
+from corral.runner.vendors.default import Freedom
+from corral.runner.vendors.modes import find_freedom
+from corral.runner.vendors.registry import find_command_vendor
 
 
 def check_agent(

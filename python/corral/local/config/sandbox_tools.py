@@ -6,14 +6,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from corral.core.text import printable
-from corral.cowboy.runner.sandbox.confinement import SYSTEM
-from corral.cowboy.runner.sandbox.layout import is_within
 from corral.local.config import sandboxes
 from corral.local.config.toml_text import Tables
 from corral.local.stack import location
 from corral.local.stack.own_agent import TOOL_KEYS, OwnAgent
 from corral.local.tools.discovery import Tools, find_tools
 from corral.local.tools.visibility import format_names
+from corral.runner.sandbox.confinement import SYSTEM
+from corral.runner.sandbox.layout import is_within
 
 
 def add_tools(

@@ -12,12 +12,6 @@ from typing import Final
 
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError
-from corral.cowboy.runner.acp.tools import mcp
-from corral.cowboy.runner.acp.workspaces.repository import follow_git_file
-from corral.cowboy.runner.sandbox.confinement import SandboxPlan
-from corral.cowboy.runner.sandbox.imports import select_vendors
-from corral.cowboy.runner.sandbox.layout import TEMPORARY, is_within
-from corral.cowboy.runner.sandbox.programs import passes_through
 from corral.local import hints, unit_file
 from corral.local.config import isolation, paths
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
@@ -27,6 +21,12 @@ from corral.local.stack import location, trust
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import IMPORT_ROOT
 from corral.local.tools import installations, scripts, trials, visibility
+from corral.runner.acp.tools import mcp
+from corral.runner.projects.repository import follow_git_file
+from corral.runner.sandbox.confinement import SandboxPlan
+from corral.runner.sandbox.imports import select_vendors
+from corral.runner.sandbox.layout import TEMPORARY, is_within
+from corral.runner.sandbox.programs import passes_through
 
 HOMES_FOLDER: Final = location.HOMES_FOLDER
 _PUBLIC: Final = ("ca_file", ".log_config", ".avatar")  # the ends of keys

@@ -4,15 +4,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.core.errors import UsageError
-from corral.cowboy.runner.acp.markdown import format_duration
-from corral.cowboy.vendors.default import Freedom, Vendor
-from corral.cowboy.vendors.modes import find_freedom
-from corral.cowboy.vendors.registry import find_command_vendor, find_vendor
 from corral.local.config import agents
 from corral.local.config.expanded_presets import find_preset, read_preset
 from corral.local.config.toml_text import Tables
 from corral.local.notes import print_note
 from corral.local.stack.own_agent import OwnAgent
+from corral.runner.replies.markdown import format_duration
+from corral.runner.vendors.default import Freedom, Vendor
+from corral.runner.vendors.modes import find_freedom
+from corral.runner.vendors.registry import find_command_vendor, find_vendor
 
 TURN_TIMEOUT_S: Final = 8 * 3600
 

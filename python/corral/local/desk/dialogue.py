@@ -10,9 +10,9 @@ from typing import Final, TypeVar
 
 from corral.core.errors import CorralError, UsageError
 from corral.core.text import printable
-from corral.cowboy.vendors.default import Vendor
 from corral.local import hints, terminal
 from corral.local.desk.runners import Runner
+from corral.runner.vendors.default import Vendor
 
 ROWS_MAX: Final = 15
 TITLE_MAX_CHARS: Final = 60

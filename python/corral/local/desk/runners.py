@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral import programs
+from corral.core import control_socket
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.settings import load
-from corral.cowboy import control_socket
 from corral.cowboy.settings import CowboySettings
 from corral.local import lookup
 from corral.local.stack.topology import CHAT_SOURCE

@@ -20,7 +20,6 @@ import redis.asyncio
 from corral.core.errors import UnavailableError
 from corral.core.files import describe_loss
 from corral.core.redis.append_only import check_files, strip_trailing_zeros
-from corral.cowboy.late import POST_KEY_FILE
 from corral.cowboy.settings import REPLY_FOLDER
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
@@ -40,6 +39,7 @@ from corral.local.stack.topology import (
     private_base,
     render,
 )
+from corral.runner.protocol.late import POST_KEY_FILE
 
 REDIS = "redis"
 DAEMON = "daemon"

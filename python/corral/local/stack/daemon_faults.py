@@ -8,9 +8,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from corral.core.control_socket import ask
 from corral.core.errors import CorralError, GuardError, StorageError
 from corral.core.text import printable
-from corral.cowboy.control_socket import ask
 from corral.local import hints
 from corral.local.notes import print_warning
 from corral.local.servers import wait

@@ -14,13 +14,13 @@ from corral.core.chat.commands import HANDOFF, PROJECT, TAKEBACK, AgentKind
 from corral.core.files import describe_loss
 from corral.core.http import probe
 from corral.cowboy.config import AcpRunner, ExecRunner, Runner, parse_sources
-from corral.cowboy.system_prompt import is_chat_agent
-from corral.cowboy.vendors.registry import find_handoff_program
 from corral.local.servers import config_files
 from corral.local.servers.redis import check_socket_path, write_private
 from corral.local.servers.supervisor import Service
 from corral.local.stack.cowboy import AgentStack
 from corral.local.stack.topology import base_environment
+from corral.runner.vendors.registry import find_handoff_program
+from corral.runner.vendors.system_prompt import is_chat_agent
 
 GATEWAY: Final = "gateway"
 CLIENT: Final = "bridge"

@@ -17,13 +17,13 @@ from corral.core.http import proxies
 from corral.core.system.mounts import is_usable_folder
 from corral.cowboy import presets
 from corral.cowboy.doctor.commands import check_command, interpreter_problem
-from corral.cowboy.runner.acp.tools import mcp
-from corral.cowboy.runner.adapter_versions import check_adapter, check_retries
-from corral.cowboy.runner.environment import for_runs, read_variables
-from corral.cowboy.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 from corral.local.notes import print_warning
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_path, projects
+from corral.runner.acp.tools import mcp
+from corral.runner.adapter_versions import check_adapter, check_retries
+from corral.runner.environment import for_runs, read_variables
+from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 
 FILE_NAME: Final = "agent.json"
 TURN_TIMEOUT_S: Final = 3_600

@@ -8,9 +8,9 @@ from typing import Any
 
 from corral.core.errors import ConfigError, UsageError
 from corral.core.system.mounts import is_usable_folder
-from corral.cowboy.runner.acp.workspaces.rights import check_shared_projects, find_denial
-from corral.cowboy.runner.prerequisites import ACCESS_HINT, find_project_problem, is_repository
 from corral.local.notes import print_warning
+from corral.runner.prerequisites import ACCESS_HINT, find_project_problem, is_repository
+from corral.runner.projects.rights import check_shared_projects, find_denial
 
 
 def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict[str, str]]:

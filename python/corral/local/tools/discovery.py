@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from corral.cowboy.runner.sandbox.confinement import SYSTEM
-from corral.cowboy.runner.sandbox.layout import is_within
-from corral.cowboy.runner.sandbox.programs import list_companions, passes_through, trace_links
 from corral.local.tools import installations
 from corral.local.tools.installations import MANAGERS, holds_secrets
 from corral.local.tools.scripts import is_withheld
 from corral.local.tools.sources import list_sources
+from corral.runner.sandbox.confinement import SYSTEM
+from corral.runner.sandbox.layout import is_within
+from corral.runner.sandbox.programs import list_companions, passes_through, trace_links
 
 # Windows' programs under WSL, snaps, Flatpaks and setuid wrappers cannot run in a sandbox.
 _FOREIGN: Final = re.compile(r"^/mnt/[a-z]/|/snap/bin|/flatpak/exports/|^/run/wrappers/")

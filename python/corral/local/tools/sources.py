@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from corral.cowboy.runner.sandbox.programs import trace_links
 from corral.local.tools.scripts import read_script
+from corral.runner.sandbox.programs import trace_links
 
 _SHIM_TARGET: Final = re.compile(r'"\$basedir/([^"$]+)" "\$@"')  # pnpm writes scripts, not links
 

@@ -11,8 +11,8 @@ from typing import Final
 from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.text import printable
-from corral.cowboy.runner.sandbox.confinement import SYSTEM, Grant, Sandbox, SandboxPlan
-from corral.cowboy.runner.sandbox.layout import is_within
+from corral.runner.sandbox.confinement import SYSTEM, Grant, Sandbox, SandboxPlan
+from corral.runner.sandbox.layout import is_within
 
 # Version managers stand behind these, and each prints its version without the network.
 PROGRAMS: Final = ("cargo", "node", "python3", "ruby", "uv")

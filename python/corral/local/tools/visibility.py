@@ -10,13 +10,13 @@ from typing import Any, Final
 from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.text import printable
-from corral.cowboy.runner.acp.workspaces.repository import follow_git_file, resolve
-from corral.cowboy.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
-from corral.cowboy.runner.sandbox.layout import Access, Layout, is_within
-from corral.cowboy.runner.sandbox.programs import list_companions, trace_links
 from corral.local.tools.discovery import list_programs
 from corral.local.tools.installations import holds_secrets
 from corral.local.tools.scripts import has_secret, read_script
+from corral.runner.projects.repository import follow_git_file, resolve
+from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
+from corral.runner.sandbox.layout import Access, Layout, is_within
+from corral.runner.sandbox.programs import list_companions, trace_links
 
 NAMES_MAX: Final = 30
 PATH_VARIABLES: Final = (

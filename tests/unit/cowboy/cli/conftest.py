@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from corral.core.control_socket import ControlServer
 from corral.core.errors import CorralError
-from corral.cowboy.control_socket import ControlServer
 from corral.cowboy.main import cli
 from corral.cowboy.settings import CowboySettings
 from tests.unit.cowboy.config import samples

@@ -4,7 +4,7 @@ import pytest
 from click.testing import CliRunner
 
 from corral.cowboy.main import runner
-from tests.unit.cowboy.runner.test_plan import sources
+from tests.unit.runner.test_plan import sources
 
 
 @pytest.mark.parametrize(("inherit", "expected"), [(None, set()), ("true", {"API_KEY"})])
@@ -13,7 +13,7 @@ def test_a_run_never_gets_the_redis_password(tmp_path, monkeypatch, inherit, exp
     config = sources(kind="exec", command=["cat"])
     (tmp_path / "scout/sources.json").write_text(config.model_dump_json(exclude_unset=True))
     started = []
-    monkeypatch.setattr("corral.cowboy.runner.main.main", started.append)
+    monkeypatch.setattr("corral.runner.main.main", started.append)
     monkeypatch.setattr("corral.core.logs.configure", lambda *_, **__: None)
     variables = {
         "COWBOY_CONFIG_DIR": str(tmp_path),

@@ -51,7 +51,7 @@ class TestServices:
     def test_runner_starts_the_runner_with_the_agents_plans(
         self, code: int, run: Run, host: Host, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        from corral.cowboy.runner import main as service
+        from corral.runner import main as service
 
         started: list[service.RunnerOptions] = []
 
@@ -75,8 +75,8 @@ class TestServices:
         host: Host,
         monkeypatch: pytest.MonkeyPatch,
     ) -> None:
-        from corral.cowboy.runner import main as service
-        from corral.cowboy.runner.plan import ExecPlan
+        from corral.runner import main as service
+        from corral.runner.protocol.plan import ExecPlan
 
         started: list[service.RunnerOptions] = []
         monkeypatch.setattr(service, "main", started.append)
@@ -114,13 +114,13 @@ class TestImports:
             runner["mcp_servers"] = {"notes": {"command": "cat"}}
         host.add("scout", a2a=samples.source(runner=runner))
         loaded = modules_after(RUNNER_UNTIL_READY, {"COWBOY_CHANNELS_DIR": str(host.runtime / "c")})
-        assert ("corral.cowboy.runner.acp.conversation" in loaded) == (kind == "acp")
+        assert ("corral.runner.acp.conversation" in loaded) == (kind == "acp")
         assert not loaded & {*UNUSED_BY_SERVICES, "pydantic", "redis", "hiredis", "sqlite3"}
 
     @pytest.mark.suite("ci")
     def test_the_daemon_loads_neither_the_runner_nor_unused_libraries(self):
         loaded = modules_after("import corral.cowboy.main, corral.cowboy.daemon.service")
-        assert not loaded & {*UNUSED_BY_SERVICES, "corral.cowboy.runner.starter"}
+        assert not loaded & {*UNUSED_BY_SERVICES, "corral.runner.starter"}
 
 
 @pytest.mark.suite("ci")

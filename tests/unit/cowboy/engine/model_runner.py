@@ -3,7 +3,7 @@
 from collections import Counter, deque
 from dataclasses import dataclass, field
 
-from corral.cowboy.runner.protocol import (
+from corral.runner.protocol.messages import (
     Finished,
     Prepared,
     Refused,

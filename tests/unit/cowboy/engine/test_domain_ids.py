@@ -12,10 +12,10 @@ from corral.cowboy.domain import (
     parse,
     parse_turn_id,
     previous_id,
-    session_id,
     turn_id,
     unpack_id,
 )
+from corral.runner.protocol.names import session_id
 from tests.unit.cowboy.engine.samples import LIMITS
 
 MAX = 2**64 - 1

@@ -7,7 +7,7 @@ import pytest
 from corral.core.errors import UsageError
 from corral.cowboy import planned_restart
 from corral.cowboy.daemon.drain import Drain
-from corral.cowboy.domain import session_id
+from corral.runner.protocol.names import session_id
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 
 

@@ -22,8 +22,8 @@ from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
 from corral.cowboy.engine.store import APPLICATION_ID, RowCounter, open_ledger
 from corral.cowboy.engine.tick import Shared
-from corral.cowboy.runner.protocol import Finished, RunResult
 from corral.local.servers.wait import until_async, until_true
+from corral.runner.protocol.messages import Finished, RunResult
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE, entry_id, source_config
 
 T = TypeVar("T")

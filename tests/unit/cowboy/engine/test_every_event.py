@@ -9,8 +9,8 @@ import pytest
 
 from corral.cowboy.domain import Entry, Kind, State
 from corral.cowboy.engine.machine import TurnMachine
-from corral.cowboy.runner.protocol import RunPhase, RunResult
 from corral.cowboy.turn import Turn
+from corral.runner.protocol.messages import RunPhase, RunResult
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 from tests.unit.cowboy.engine.stages import STAGES, Stage, holding_model
 

@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy.engine import late_turns
-from corral.cowboy.runner.protocol import Late, RunResult
+from corral.runner.protocol.messages import Late, RunResult
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 

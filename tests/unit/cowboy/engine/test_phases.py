@@ -3,7 +3,8 @@
 import pytest
 
 from corral.core.wire.status_facts import Failure, StatusFacts, Todo, decode
-from corral.cowboy.runner.protocol import (
+from corral.cowboy.streams.connection import Full
+from corral.runner.protocol.messages import (
     QUESTIONS_OPEN,
     Finished,
     Progress,
@@ -11,7 +12,6 @@ from corral.cowboy.runner.protocol import (
     RunResult,
     RunState,
 )
-from corral.cowboy.streams.connection import Full
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 from tests.unit.cowboy.engine.model_redis import Faults
 

@@ -5,7 +5,7 @@ import pytest
 from corral.core.wire.decisions import CLOSED
 from corral.cowboy.domain import NOTICES, Outcome, Slot, State
 from corral.cowboy.engine.machine import REFUSAL_RETRY_MS, TRANSIENT_REFUSALS
-from corral.cowboy.runner.protocol import Finished, RunOutcome, RunPhase, RunResult, RunState
+from corral.runner.protocol.messages import Finished, RunOutcome, RunPhase, RunResult, RunState
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 

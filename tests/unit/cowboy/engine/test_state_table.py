@@ -14,9 +14,9 @@ from corral.cowboy.domain import (
     Outcome,
     State,
 )
-from corral.cowboy.runner.protocol import REPLY_OUTCOMES as RUN_REPLY_OUTCOMES
-from corral.cowboy.runner.protocol import RunOutcome
 from corral.cowboy.turn import TransitionError
+from corral.runner.protocol.messages import REPLY_OUTCOMES as RUN_REPLY_OUTCOMES
+from corral.runner.protocol.messages import RunOutcome
 from tests.unit.cowboy.engine.samples import turn
 
 DOC = domain.__doc__ or ""

@@ -4,7 +4,7 @@ import pytest
 
 from corral.cowboy.domain import Outcome, State
 from corral.cowboy.engine.machine import REFUSAL_RETRY_MS
-from corral.cowboy.runner.protocol import RunOutcome, RunPhase
+from corral.runner.protocol.messages import RunOutcome, RunPhase
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.cowboy.runner.plan import TamqPlan
-from corral.cowboy.runner.protocol import PrepareRequest
-from corral.cowboy.runner.wake import build_wake
 from corral.demo.checker.ledger import read_effects
 from corral.local.agents import reply_session
 from corral.local.agents.ack_session import MESSAGE
 from corral.local.agents.reply_session import TURN, Journal, content, work
 from corral.local.agents.scripted import answer, prompt_for
+from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.protocol.plan import TamqPlan
+from corral.runner.runs.wake import build_wake
 from corral.tamq.terminal.base import Wake
 from corral.tamq.terminal.text import render
 

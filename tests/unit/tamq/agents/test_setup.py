@@ -9,8 +9,8 @@ import tomllib
 import pytest
 from click.testing import CliRunner
 
+from corral.core import control_socket
 from corral.core.errors import CorralError
-from corral.cowboy import control_socket
 from corral.tamq.agents.setup import FRAGMENTS, with_options
 from corral.tamq.client import Client
 from corral.tamq.main import cli

@@ -1,0 +1,1 @@
+"""The built-in chat agent. It needs only the standard library."""

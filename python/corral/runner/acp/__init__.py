@@ -1,0 +1,6 @@
+"""The Agent Client Protocol (ACP) runner.
+
+`pool` keeps conversations warm for `runs.acp_run`. A `conversation` joins parts with
+different lifetimes: a `connection` to one process, its `session`, the latest `prompt`, and the open
+`questions`. What only some agents do is in `corral.runner.vendors`.
+"""

@@ -1,0 +1,44 @@
+"""Notice when a session fails twice with the same unknown error.
+
+A model's API can refuse a stored history for good. The record is a file, because each failure
+ends the agent's process.
+"""
+
+import contextlib
+import hashlib
+import re
+from typing import Final
+
+from corral.runner.acp.errors import UNKNOWN_CAUSE
+from corral.runner.replies.outcome import AgentError
+from corral.runner.storage.directories import Channel
+
+RECORD: Final = "refusal"
+COMPARED_MAX_CHARS: Final = 4096
+_TOKEN: Final = re.compile(r"[\w-]+")
+
+
+def record_error(channel: Channel, session_id: str, error: AgentError) -> bool:
+    """Return whether the session's previous error was the same, apart from its ids and numbers."""
+    if error.detail != UNKNOWN_CAUSE:
+        return False
+    words = filter(str.isalpha, _TOKEN.findall(error.diagnosis[:COMPARED_MAX_CHARS]))
+    digest = hashlib.sha256(" ".join(words).encode()).hexdigest()
+    record = {"session": session_id, "error": digest}
+    if channel.read_record(RECORD) == record:
+        return True
+    with contextlib.suppress(OSError):
+        channel.write_record(RECORD, record, flush=False)
+    return False
+
+
+def clear_error(channel: Channel) -> None:
+    if channel.read_record(RECORD):
+        with contextlib.suppress(OSError):
+            channel.write_record(RECORD, {}, flush=False)
+
+
+def describe_repeat(*, in_chat: bool) -> str:
+    """Only the bridge has `!new`."""
+    command = "!new" if in_chat else "/clear"
+    return f"it is the same error as last time; send {command} to start a new conversation"

@@ -1,0 +1,448 @@
+"""One conversation's account of its agent's work. Every rule that asks what goes on reads it.
+
+| item | is alive while | ends by |
+| --- | --- | --- |
+| command | its processes exist, whatever the adapter has reported | signals |
+| subagent | it was started, and no end was reported | the exit of the agent's program |
+| timer | it is set, and has neither fired for the last time nor been deleted | likewise |
+| goal | it is set, and the agent starts turns for it | the vendor's request |
+| turn | the agent works without a prompt | `session/cancel` |
+
+The running prompt's own calls are in `log`. A call that has started an item has an unknown result
+there, until the agent reports the item's end.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from corral.core.clock import mono_s, wall_ms
+from corral.core.wire.work import WorkKind
+from corral.runner.acp.tools import tool_calls
+from corral.runner.acp.work import commands
+from corral.runner.acp.work.commands import Tree
+from corral.runner.acp.work.items import Item, Origin
+from corral.runner.acp.work.request_processes import RequestProcesses
+from corral.runner.acp.work.work_log import CALLS_KEPT_MAX, Call, WorkLog
+from corral.runner.replies.redaction import Secrets
+from corral.runner.supervision.processes import read_arguments
+from corral.runner.vendors.default import Vendor
+from corral.runner.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn
+
+SETTLE_MS = 1000  # for the last processes of a reported call to exit
+SETTLE_SCAN_S = 0.05
+GOAL_PAUSE_MS = 5000  # between two turns for a goal
+TIMER_DELAY_MS = 120_000  # a timer can fire this long after its time
+UNKNOWN_TIMER_MS = 600_000  # a timer whose start was not seen counts this long after it has fired
+ITEMS_MAX = 256
+_UNKNOWN_TIMER_KEY = "unknown timer"
+
+
+@dataclass(slots=True)
+class _OpenCall:
+    facts: dict[str, str]
+    is_own: bool  # it belongs to no prompt
+    is_background: bool = False  # as its vendor says
+    has_item: bool = False  # its processes are listed already
+
+    @property
+    def runs_command(self) -> bool:
+        return self.is_background or self.facts.get("kind") == "execute"
+
+    @property
+    def text(self) -> str:
+        return self.facts.get("command") or self.facts.get("title", "")
+
+
+class WorkAccount:
+    """Commands count as of the last `scan`. `on_change` is called when `items` may have changed.
+
+    Once the agent `has_died`, the account keeps the items that were lost with it.
+    """
+
+    def __init__(
+        self,
+        secrets: Secrets | None = None,
+        cwd: Path = Path(),
+        has_died: Callable[[], bool] = lambda: False,
+        on_change: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._secrets = secrets or Secrets({})
+        self._cwd = cwd
+        self._has_died = has_died
+        self._on_change = on_change
+        self.vendor = Vendor()
+        self.processes = RequestProcesses()
+        self.log = WorkLog(self._secrets, cwd)
+        self.items: list[Item] = []
+        self.prompter = Origin()  # of the latest prompt
+        self.starter = Origin()  # of what the agent does between prompts, as far as is known
+        self.unreported_turns = 0  # its own, since the producer was last told
+        self.has_had_goal = False
+        self.reports_subagents = False  # it has reported one
+        self._has_had_timer = False
+        self._is_prompting = False
+        self._is_prompt_lost = False
+        self._is_frozen = False
+        self._is_turn_open = False
+        self._has_turn_ended = False  # since the prompt was sent
+        self._is_own_turn_next = False  # it began before the prompt's response was read
+        self._open_calls: dict[str, _OpenCall] = {}  # by id
+        self._awaited: dict[str, Call] = {}  # commands whose end will be reported, by key
+        self._reacts_until_s = 0.0  # infinite while there are items
+        self._settling: asyncio.TimerHandle | None = None
+
+    @property
+    def has_own_calls(self) -> bool:
+        return any(call.is_own for call in self._open_calls.values())
+
+    @property
+    def is_working(self) -> bool:
+        """Whether work runs, or has just ended, so that the agent may still react to it."""
+        return self.has_own_calls or mono_s() < self._reacts_until_s
+
+    @property
+    def may_change_files(self) -> bool:
+        return self.has_own_calls or any(item.kind is not WorkKind.TIMER for item in self.items)
+
+    @property
+    def has_work_inside(self) -> bool:
+        """Whether the latest request has left work that no signal can end."""
+        inside = self.list_items(WorkKind.SUBAGENT, WorkKind.TIMER, WorkKind.GOAL)
+        return any(item.origin is self.prompter for item in inside)
+
+    def list_items(self, *kinds: WorkKind) -> list[Item]:
+        return [item for item in self.items if item.kind in kinds]
+
+    def list_background(self) -> list[Item]:
+        """Leave out the work of a running or interrupted prompt, whose own notice lists it."""
+        if self._is_prompting or self._is_prompt_lost:
+            return [item for item in self.items if item.origin is not self.prompter]
+        return self.items
+
+    def list_earlier_work(self) -> list[Item]:
+        """Look at the processes, and return what requests before the latest have left."""
+        self.scan(math.inf, adopts=True)
+        lasting = [item for item in self.items if item.kind is not WorkKind.TURN]
+        return [item for item in lasting if item.origin is not self.prompter]
+
+    def has_work(self) -> bool:
+        """Look at the processes, and return whether anything but a turn goes on."""
+        self.scan(math.inf, adopts=True)
+        return any(item.kind is not WorkKind.TURN for item in self.items)
+
+    def freeze(self) -> None:
+        """Keep the items as they are now, because the agent is about to be ended."""
+        self.scan(math.inf)
+        self._is_frozen = True
+
+    def remove(self, items: Collection[Item]) -> None:
+        """Drop work that the runner has ended. The results of its calls stay unknown."""
+        self.items = [item for item in self.items if item not in items]
+        if not self.items:
+            self._reacts_until_s = 0.0
+            self._open_calls = {
+                key: call for key, call in self._open_calls.items() if not call.is_own
+            }
+        self._publish()
+
+    def begin_stop(self) -> None:
+        """From now on, a process that exits may have been ended, so that proves nothing."""
+        self._awaited.clear()
+        for item in self.items:
+            item.settles_ms = 0
+
+    # ------------------------------------------------------------ prompts
+
+    def begin_prompt(self, sender: bytes | None) -> None:
+        """Raises `OSError`."""
+        self.processes.mark_sent()
+        if self.items or self.processes.had_others:
+            self.scan(0.0, adopts=True)
+        self.items = [item for item in self.items if item.kind is not WorkKind.TURN]
+        self.prompter = Origin(sender, wall_ms())
+        self._is_prompting = True
+        self._has_turn_ended = False
+        self._is_own_turn_next = False
+        self._publish()
+
+    def end_prompt(self) -> None:
+        """Commands that still run are background work now, even if their calls are open."""
+        self._adopt(self._assign_processes())
+        self._open_calls.clear()
+        self._is_prompting = False
+        self._is_prompt_lost = self._has_died()
+        self._await_goal_turn()
+        if self._is_own_turn_next and self._is_turn_open:
+            self._begin_own_turn()
+        self._review(0.0)
+
+    # ------------------------------------------------------------ evidence
+
+    def scan(self, grace_s: float, *, adopts: bool = False) -> None:
+        """Look at the processes. Once no work is left, the agent has `grace_s` to react."""
+        trees = self._assign_processes()
+        if adopts or not self._is_prompting:
+            self._adopt(trees)
+        self._review(grace_s)
+
+    def update(self, update: Mapping[str, Any], *, is_logged: bool) -> list[Sign]:
+        """Apply a `session/update`, and return its signs. `is_logged`: the prompt lists it."""
+        signs = self.vendor.read_work(update)
+        lacks_input = self.vendor.lacks_input(update)
+        if is_logged:
+            self.log.update(update, lacks_input=lacks_input)
+        else:
+            self.log.observe(update, lacks_input=lacks_input)
+        call_id = str(update.get("toolCallId"))
+        call = self._track_call(call_id, update)
+        self.apply(signs)
+        if call is not None and update.get("status") in ("completed", "failed"):
+            del self._open_calls[call_id]
+            if call.runs_command:
+                self._find_survivors(call, self.log.find_call(call_id) if is_logged else None)
+            elif self._is_prompting and (call.is_own or self.items):
+                self.scan(math.inf)  # work that has ended must not keep a kill from being retried
+        if is_logged:
+            self.log.store()
+        return signs
+
+    def apply(self, signs: Collection[Sign]) -> None:
+        if not signs or self._is_frozen:
+            return
+        for sign in signs:
+            match sign:
+                case Started(kind=WorkKind.COMMAND):
+                    self._await_command(sign)
+                case Started():
+                    self._add_reported(sign)
+                case Ended():
+                    self._end_reported(sign)
+                case Turn.STARTED if not self._is_turn_open:
+                    self._begin_turn()
+                case Turn.ENDED:
+                    self._end_turn()
+                case Turn.WAS_TIMED if not self._is_prompting:
+                    self._note_timer()
+        self._review(math.inf)
+
+    def _track_call(self, call_id: str, update: Mapping[str, Any]) -> _OpenCall | None:
+        kind = update.get("sessionUpdate")
+        is_new = kind == "tool_call"
+        if is_new and (call_id in self._open_calls or len(self._open_calls) < CALLS_KEPT_MAX):
+            self._open_calls[call_id] = _OpenCall({}, is_own=not self._is_prompting)
+        call = self._open_calls.get(call_id)
+        if call is None or kind not in ("tool_call", "tool_call_update"):
+            return None
+        call.facts |= tool_calls.summarise(update, self._cwd, self._secrets)
+        if is_new and call.runs_command:
+            self._disown_recent()
+        return call
+
+    def _has_running_call(self) -> bool:
+        return bool(self._list_running_calls())
+
+    def _list_running_calls(self) -> list[_OpenCall]:
+        return [
+            call for call in self._open_calls.values() if call.runs_command and not call.has_item
+        ]
+
+    # ------------------------------------------------------------ commands
+
+    def _assign_processes(self) -> list[Tree]:
+        """Drop the commands that have exited, and return the processes that no item has."""
+        try:
+            table = self.processes.read_commands()
+        except OSError:
+            return []
+        if self._is_frozen or self._has_died():  # asked afterwards, as a death ends commands too
+            return []
+        known = self.list_items(WorkKind.COMMAND)
+        left = commands.assign_processes(known, table)
+        for item in known:
+            if not item.processes:
+                self._drop_command(item)
+        return commands.group_trees(left, self.processes.agent_sessions)
+
+    def _adopt(self, trees: list[Tree]) -> None:
+        """Make an item of each command. Open calls give theirs a name, oldest first."""
+        calls = self._list_running_calls()
+        for call, tree in zip(calls, trees, strict=False):
+            self._add_command([tree], call.text)
+            call.has_item = True
+        for tree in trees[len(calls) :]:
+            self._add_command([tree])
+
+    def _drop_command(self, item: Item) -> None:
+        self.items.remove(item)
+        if item.call is not None and wall_ms() < item.settles_ms:
+            self.log.settle(item.call)
+
+    def _add_command(self, trees: list[Tree], text: str = "") -> Item:
+        members = [process for tree in trees for process in tree]
+        item = self._add(WorkKind.COMMAND, text)
+        if not text:
+            item.text = self._summarise(" ".join(read_arguments(members[-1].pid)))
+            item.is_unnamed = True
+        item.processes = {process.key for process in members}
+        item.sessions = {process.session for process in members} - self.processes.agent_sessions
+        return item
+
+    def _find_survivors(self, reported: _OpenCall, call: Call | None) -> None:
+        """Make an item of the processes that outlive a call's report."""
+        trees = self._assign_processes()
+        if self._has_running_call():  # some of them may be that call's
+            sessions = self.processes.agent_sessions
+            orphans = [tree for tree in trees if commands.is_orphan(tree, sessions)]
+            trees = trees[:1] if reported.is_background else orphans
+        if trees:
+            item = self._add_command(trees, reported.text)
+            item.call = call
+            if call is not None and not reported.is_background:
+                call.is_outlived = True
+                self._let_settle(item)
+        self._review(math.inf)
+
+    def _disown_recent(self) -> None:
+        """A call's process can be seen before the call, and is then taken for something else."""
+        for item in self.list_items(WorkKind.COMMAND):
+            has_shell = any(pid in item.sessions for pid, _ in item.processes)
+            is_new = item.is_unnamed and wall_ms() < item.started_ms + SETTLE_MS
+            if is_new or (has_shell and wall_ms() < item.settles_ms):
+                self._drop_command(item)
+
+    def _let_settle(self, item: Item) -> None:
+        item.settles_ms = wall_ms() + SETTLE_MS
+        self._scan_soon()
+
+    def _scan_soon(self) -> None:
+        if self._settling is not None:
+            self._settling.cancel()
+        self._settling = asyncio.get_running_loop().call_later(SETTLE_SCAN_S, self._scan_settling)
+
+    def _scan_settling(self) -> None:
+        self.scan(math.inf)
+        if any(wall_ms() < item.settles_ms for item in self.items):
+            self._scan_soon()
+
+    def _await_command(self, sign: Started) -> None:
+        if sign.call_id in self._open_calls:
+            self._open_calls[sign.call_id].is_background = True
+        if call := self.log.find_call(sign.call_id):
+            call.is_outlived = True
+            if len(self._awaited) < ITEMS_MAX:
+                self._awaited[sign.key] = call
+            for item in self.items:
+                if item.call is call:
+                    item.settles_ms = 0
+
+    # ------------------------------------------------------------ what only the vendor knows
+
+    def _add_reported(self, sign: Started) -> None:
+        item = self._find(sign.key) or self._add(sign.kind, "")
+        item.key = sign.key
+        item.text = self._summarise(sign.text) or item.text
+        item.is_stored = sign.is_stored
+        item.is_session = sign.is_session
+        item.due_ms = 0 if sign.repeats else sign.due_ms
+        item.expires_ms = item.due_ms + TIMER_DELAY_MS if item.due_ms else 0
+        call = self.log.find_call(sign.call_id)
+        if call is not None and (item.call is None or not self.log.has_call(item.call)):
+            call.is_outlived = True
+            item.call = call
+        if sign.kind is WorkKind.SUBAGENT:
+            self.reports_subagents = True
+        if sign.kind is WorkKind.TIMER:
+            self._has_had_timer = True
+        if sign.kind is WorkKind.GOAL:
+            item.origin = self.prompter
+            self.has_had_goal = True
+
+    def _end_reported(self, sign: Ended) -> None:
+        call = self._awaited.pop(sign.key, None)
+        if item := self._find(sign.key):
+            self.items.remove(item)
+            call = item.call
+        trees = self._assign_processes()
+        if not self._has_running_call():  # a subagent may have left commands
+            self._adopt(trees)
+        if call is None or sign.result is Result.UNKNOWN:
+            return
+        survivor = next((item for item in self.items if item.call is call), None)
+        if survivor is not None and sign.result is Result.FINISHED:
+            self._let_settle(survivor)
+        elif survivor is None:
+            self.log.settle(call, has_failed=sign.result is Result.FAILED)
+
+    def _begin_turn(self) -> None:
+        self._is_turn_open = True
+        if self._is_prompting:
+            self._is_own_turn_next = self._has_turn_ended
+        else:
+            self._begin_own_turn()
+
+    def _begin_own_turn(self) -> None:
+        self.unreported_turns += 1
+        if self.vendor.pursues_goals_alone:
+            goal = self._find(GOAL_KEY) or self._add(WorkKind.GOAL, "")
+            goal.key = GOAL_KEY
+            goal.expires_ms = 0
+        else:
+            self._add(WorkKind.TURN, "")
+
+    def _end_turn(self) -> None:
+        self._is_turn_open = False
+        self._has_turn_ended = True
+        self.items = [item for item in self.items if item.kind is not WorkKind.TURN]
+        if not self._is_prompting:
+            self._await_goal_turn()
+
+    def _await_goal_turn(self) -> None:
+        if goal := self._find(GOAL_KEY):
+            if self.vendor.pursues_goals_alone:
+                goal.expires_ms = wall_ms() + GOAL_PAUSE_MS
+            else:
+                self.items.remove(goal)
+
+    def _note_timer(self) -> None:
+        """A timer has fired. One that came with a restored session shows only now."""
+        timers = self.list_items(WorkKind.TIMER)
+        if due := [timer for timer in timers if 0 < timer.due_ms <= wall_ms()]:
+            self.items.remove(min(due, key=lambda timer: timer.due_ms))
+        elif not self._has_had_timer:
+            timer = timers[0] if timers else self._add(WorkKind.TIMER, "")
+            timer.key = _UNKNOWN_TIMER_KEY
+            timer.is_stored = True
+            timer.expires_ms = wall_ms() + UNKNOWN_TIMER_MS
+
+    # ------------------------------------------------------------ the list
+
+    def _find(self, key: str) -> Item | None:
+        return next((item for item in self.items if item.key == key), None)
+
+    def _add(self, kind: WorkKind, text: str) -> Item:
+        item = Item(kind, text, self.prompter if self._is_prompting else self.starter)
+        self.items = [*self.items[1 - ITEMS_MAX :], item]
+        return item
+
+    def _summarise(self, text: str) -> str:
+        return tool_calls.summarise({"title": text}, self._cwd, self._secrets).get("title", "")
+
+    def _review(self, grace_s: float) -> None:
+        if self._is_frozen:
+            return
+        if not (self._is_prompting or self._is_turn_open):
+            now_ms = wall_ms()
+            self.items = [item for item in self.items if not 0 < item.expires_ms <= now_ms]
+        if self.list_background():
+            self._reacts_until_s = math.inf
+        else:
+            self._reacts_until_s = min(self._reacts_until_s, mono_s() + grace_s)
+        self._publish()
+
+    def _publish(self) -> None:
+        self.log.set_other_work(has_any=bool(self.items) or self.has_own_calls)
+        self._on_change()

@@ -1,0 +1,41 @@
+"""Sort an agent's command processes into the items that they belong to. No I/O."""
+
+from collections.abc import Collection, Iterable
+
+from corral.runner.acp.work.items import Item
+from corral.runner.acp.work.request_processes import Table
+from corral.runner.supervision.processes import Process, list_ancestors
+
+Tree = list[Process]  # one command's processes, oldest first
+
+
+def assign_processes(items: Iterable[Item], commands: Table) -> list[Process]:
+    """Give each item its live processes, and return those that belong to none."""
+    left = list(commands.values())
+    for item in items:
+        own = {process.key for process in left if belongs_to(item, process, commands)}
+        item.processes = own
+        left = [process for process in left if process.key not in own]
+    return left
+
+
+def belongs_to(item: Item, process: Process, commands: Table) -> bool:
+    lineage = (process, *list_ancestors(process, commands))
+    return any(one.key in item.processes or one.session in item.sessions for one in lineage)
+
+
+def group_trees(processes: Iterable[Process], agent_sessions: Collection[int]) -> list[Tree]:
+    """Return the commands, oldest first. What a shell has left in its session is one command."""
+    table = {process.pid: process for process in processes}
+    trees: dict[int, Tree] = {}
+    for process in sorted(table.values(), key=lambda one: (one.start_ticks, one.pid)):
+        root = (process, *list_ancestors(process, table))[-1]
+        name = root.pid if root.session in agent_sessions else root.session
+        trees.setdefault(name, []).append(process)
+    return list(trees.values())
+
+
+def is_orphan(tree: Tree, agent_sessions: Collection[int]) -> bool:
+    """Whether the shell that started it has exited, so that no open call can be waiting for it."""
+    first = tree[0]
+    return first.session not in agent_sessions and first.session != first.pid

@@ -1,0 +1,57 @@
+"""Keep on disk what the next process of a conversation must know about this one's work."""
+
+from corral.core import logs
+from corral.runner.acp.work.items import Item, describe_lost
+from corral.runner.storage.directories import Channel
+
+RECORD = "work"
+LOST = (
+    "Note from the chat system: this background work was stopped, and will not report. Check what "
+    "it has done before you rely on it, and do not start it again unasked. {work}"
+)
+SCHEDULES = "For later or regular work, use the chat's schedule tool, or suggest `!schedule`."
+NO_TIMERS = f"Note from the chat system: your timers do not fire in this conversation. {SCHEDULES}"
+
+_log = logs.get("cowboy.runner")
+
+
+class WorkRecord:
+    """It is written while the work runs, so a kill needs no recovery.
+
+    Nothing outside the agent can delete a timer that its session has stored. Once such a timer has
+    been cut short, the session's later processes therefore run without timers.
+    """
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+        self._stored: dict[str, object] = {}
+        self.are_timers_off = False
+        self.is_open = False  # whether `store` writes
+
+    def load(self) -> list[str]:
+        """Call it before a process starts. Return the notes for its model."""
+        self._stored = self._channel.read_record(RECORD)
+        self.are_timers_off = bool(self._stored.get("timers"))
+        notes = []
+        if lost := self._stored.get("lost"):
+            notes.append(LOST.format(work=lost))
+        if self.are_timers_off:
+            notes.append(NO_TIMERS)
+        return notes
+
+    def store(self, items: list[Item]) -> None:
+        record: dict[str, object] = {}
+        if lost := describe_lost(items):
+            record["lost"] = lost
+        if self.are_timers_off or any(item.is_stored for item in items):
+            record["timers"] = True
+        if record == self._stored or not self.is_open:
+            return
+        try:
+            if record:
+                self._channel.write_record(RECORD, record, flush=True)
+            else:
+                self._channel.remove_records(RECORD)
+            self._stored = record
+        except OSError as error:
+            _log.warning("work_list_not_stored", error=error.strerror)

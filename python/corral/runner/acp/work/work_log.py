@@ -1,0 +1,403 @@
+"""Keep the list of a prompt's tool calls, for the notice that it was interrupted.
+
+The list is content. It is stored under the id of the running turn, or of the turn whose question
+is open, until the daemon has committed the prompt's reply or notice. The model's version also has
+the calls that were never approved; `interruptions` stores it.
+
+With `auto_continue`, a mark beside the list says that no call is running. It names the boot, so
+it needs no flush: after a power loss it does not count.
+"""
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from corral.core import logs
+from corral.core.clock import wall_ms
+from corral.core.crashpoints import crashpoint
+from corral.core.shapes import as_object
+from corral.core.wire.a2a import WORK_ENDING
+from corral.runner import crashpoints
+from corral.runner.acp.tools import tool_calls
+from corral.runner.acp.work.interruptions import Interruptions
+from corral.runner.replies.redaction import Secrets
+from corral.runner.storage.directories import RETENTION_S, make_private, write_durably
+from corral.runner.supervision.processes import boot_id
+
+BATCH_S = 0.2
+CALLS_KEPT_MAX = 1024
+CALLS_SHOWN_MAX = 8  # under each heading
+CALLS_TOLD_MAX = 32  # likewise, to the model
+UNAPPROVED = "Never approved"
+FINISHED = "Finished"
+FAILED = "Failed"
+STARTED = "Started, result unknown"
+
+_FROM_MODEL = ("agent_message_chunk", "agent_thought_chunk", "tool_call")
+_READ_ONLY = ("read", "search", "think", "switch_mode")
+# By kind: the verb of a finished call, and of any other.
+_VERBS = {
+    "execute": ("ran ", ""),
+    "edit": ("edited ", "editing "),
+    "delete": ("deleted ", "deleting "),
+    "move": ("moved ", "moving "),
+}
+
+_log = logs.get("cowboy.runner")
+
+
+class WorkStore:
+    """One source's lists. A failing disk costs a list, and never a turn."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.purge()
+
+    def read(self, turn: str) -> bytes:
+        with contextlib.suppress(OSError):
+            return self._locate(turn).read_bytes()
+        return b""
+
+    def read_mark_ms(self, turn: str) -> int:
+        """Return since when every call of the turn has ended, or 0 if that is not known."""
+        mark = self._locate_mark(turn)
+        with contextlib.suppress(OSError):
+            if mark.read_bytes() == boot_id().encode():
+                return int(mark.stat().st_mtime * 1000)
+        return 0
+
+    def set_mark(self, turn: str, *, is_settled: bool) -> None:
+        with contextlib.suppress(OSError):
+            if is_settled:
+                make_private(self._directory)
+                self._locate_mark(turn).write_text(boot_id())
+            else:
+                self._locate_mark(turn).unlink()
+
+    def write(self, turn: str, text: bytes) -> bool:
+        """Return whether the list was stored."""
+        self.purge()
+        try:
+            write_durably(self._locate(turn), text)
+        except OSError as error:
+            _log.warning("work_list_not_stored", turn_id=turn, error=error.strerror)
+            return False
+        return True
+
+    def move(self, turn: str, next_turn: str) -> None:
+        with contextlib.suppress(OSError):
+            self._locate(turn).replace(self._locate(next_turn))
+
+    def remove(self, turn: str) -> None:
+        self.set_mark(turn, is_settled=False)
+        with contextlib.suppress(OSError):
+            self._locate(turn).unlink()
+
+    def _locate(self, turn: str) -> Path:
+        return self._directory / f"{turn}.txt"
+
+    def _locate_mark(self, turn: str) -> Path:
+        return self._directory / f"{turn}.settled.txt"
+
+    def purge(self) -> None:
+        """Delete expired lists, and those that a kill left half written."""
+        with contextlib.suppress(OSError):
+            for path in self._directory.iterdir():
+                if path.suffix != ".txt" or path.stat().st_mtime < wall_ms() / 1000 - RETENTION_S:
+                    path.unlink()
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    facts: dict[str, str]  # see `tool_calls.summarise`
+    state: str = STARTED
+    approved: bool = False
+    blocked: bool = False  # its permission request is open, or was not approved
+    id: str = ""
+    is_outlived: bool = False  # by work that it has started, whose end has not been reported
+    is_draft: bool = False  # the model has not written the input that it needs to run
+
+    @property
+    def heading(self) -> str | None:
+        """Where the call is listed. None leaves out a draft, and a read without an approval."""
+        if self.is_outlived:
+            return STARTED
+        if self.approved:
+            return self.state
+        if self.blocked:
+            return UNAPPROVED
+        if self.is_draft or self.facts.get("kind") in _READ_ONLY:
+            return None
+        return self.state
+
+    def describe(self) -> str:
+        kind = self.facts.get("kind", "")
+        title = self.facts.get("title", "unnamed tool")
+        subject = self.facts.get("command", title) if kind == "execute" else self.facts.get("files")
+        if kind not in _VERBS or not subject:
+            return tool_calls.format_code(title)
+        finished, unfinished = _VERBS[kind]
+        verb = finished if self.heading == FINISHED else unfinished
+        return verb + tool_calls.format_code(subject)
+
+
+class WorkLog:
+    """The calls of one conversation's prompt. `latest` is the title of the last one to finish."""
+
+    def __init__(self, secrets: Secrets, cwd: Path) -> None:
+        self.latest = ""
+        self.has_progress = False  # a call has ended since the last prompt was sent
+        self._secrets = secrets
+        self._cwd = cwd
+        self._calls: deque[Call] = deque(maxlen=CALLS_KEPT_MAX)
+        self._open: dict[str, Call] = {}  # by id
+        self._store: WorkStore | None = None
+        self._turn = ""
+        self._stored = b""
+        self._is_list_lost = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._interruptions: Interruptions | None = None  # while a prompt runs
+        self._may_continue = False
+        self._keeps_mark = False  # while a turn runs undisturbed
+        self._is_marked = False
+        self._has_fresh_failure = False
+        self._has_other_work = False
+        self._is_urgent = False
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the prompt may be continued after a kill now, because every call has ended.
+
+        A kill can hit a command just before its agent, which then still reports it as failed. So a
+        failed call counts as ended only once the model has gone on.
+        """
+        if not self._may_continue or self._has_fresh_failure or self._has_other_work:
+            return False
+        if not all(call.is_draft for call in self._open.values()):
+            return False
+        return all(call.heading != STARTED for call in self._calls)
+
+    def drop_mark(self) -> None:
+        """Call this when the turn begins to end. What a stop does to a call is no kill."""
+        self._keeps_mark = False
+        self._update_mark()
+
+    def leave_mark(self) -> None:
+        """Let the next runner take the agent's end for a kill, unless a call began meanwhile."""
+        self._keeps_mark = True
+        self.commit()
+
+    def begin_prompt(self, interruptions: Interruptions, *, may_continue: bool = False) -> None:
+        """Store the list for the model too, until `end_prompt`."""
+        self._may_continue = may_continue
+        self.has_progress = False
+        interruptions.load()
+        self._interruptions = interruptions
+        if may_continue:
+            self._commit_soon()
+
+    def end_prompt(self, *, finished: bool) -> None:
+        """Leave the list for the next prompt, unless the agent has finished this one."""
+        if self._interruptions is None:
+            return
+        if finished:
+            self._interruptions.finish()
+        else:
+            self.commit()
+        self._interruptions = None
+
+    def assign(self, store: WorkStore, turn: str) -> None:
+        """Store the list under this turn from now on."""
+        if self._store is not None:
+            store.move(self._turn, turn)
+        self._store = store
+        self._turn = turn
+        self._keeps_mark = True
+
+    def clear(self, *, erase: bool = False) -> None:
+        """End the prompt's list. Without `erase`, the stored copy waits for the daemon."""
+        if erase and self._store is not None:
+            self._store.remove(self._turn)
+        self._store = None
+        self._stored = b""
+        self._is_list_lost = False
+        self._may_continue = False
+        self.latest = ""
+        self._calls.clear()
+        self._open.clear()
+        self._has_fresh_failure = False
+
+    def update(self, update: Mapping[str, Any], *, lacks_input: bool = False) -> None:
+        """Apply a `session/update`, and leave it to `store`.
+
+        A `pending` call counts as started, unless it `lacks_input`: Claude says no more.
+        """
+        key = str(update.get("toolCallId"))
+        kind = update.get("sessionUpdate")
+        if self._has_fresh_failure and kind in _FROM_MODEL:
+            self._has_fresh_failure = False
+            self._commit_soon()
+        is_start = kind == "tool_call"
+        is_known = key in self._open
+        is_for_open_call = kind == "tool_call_update" and is_known
+        if not (is_start or is_for_open_call):
+            return
+        call = self._merge(key, update, may_be_new=is_start and not self._is_blocked(key))
+        was_draft = call.is_draft
+        if is_start:
+            call.is_draft = lacks_input and self._may_continue and not is_known
+        elif _ends_draft(update, lacks_input=lacks_input):
+            call.is_draft = False
+        if update.get("status") in ("completed", "failed"):
+            del self._open[key]
+            if not (call.blocked or call.is_draft):
+                call.state = _find_end_state(call, update)
+                self.latest = call.facts.get("title", "")
+                if call.state == FAILED:
+                    self._has_fresh_failure = True
+                if call.state != FAILED or call.heading:  # an outage also fails a compaction
+                    self.has_progress = True
+        can_change_mark = is_start or was_draft or key not in self._open
+        self._is_urgent = self._may_continue and can_change_mark
+        self._commit_soon()
+
+    def observe(self, update: Mapping[str, Any], *, lacks_input: bool) -> None:
+        """Take note of an update that is not listed, because its prompt is ending or over."""
+        if update.get("status") == "completed":
+            self.has_progress = True
+        call = self._open.get(str(update.get("toolCallId")))
+        if call is not None and _ends_draft(update, lacks_input=lacks_input):
+            call.is_draft = False
+        if update.get("sessionUpdate") == "tool_call":
+            self._may_continue = False
+        if self._is_marked:
+            self._update_mark()
+
+    def store(self) -> None:
+        """Commit the last update at once, if it matters to the mark."""
+        if self._is_urgent:
+            self.commit()
+
+    def find_call(self, call_id: str) -> Call | None:
+        return next((call for call in reversed(self._calls) if call.id == call_id), None)
+
+    def has_call(self, call: Call) -> bool:
+        return call in self._calls
+
+    def settle(self, call: Call, *, has_failed: bool = False) -> None:
+        """Record the end of the work that has outlived a call."""
+        call.is_outlived = False
+        is_reported = call not in self._open.values()
+        if has_failed:
+            call.state = FAILED
+            self._has_fresh_failure = self.has_call(call)
+        elif is_reported and call.state == STARTED:
+            call.state = FINISHED
+        call.facts.pop("background", None)
+        self._commit_soon()
+
+    def set_other_work(self, *, has_any: bool) -> None:
+        """A kill leaves the result of any background work unknown, whichever request started it."""
+        if has_any != self._has_other_work:
+            self._has_other_work = has_any
+            if has_any:
+                self._update_mark()
+            self._commit_soon()
+
+    def block(self, key: str, tool_call: Mapping[str, Any]) -> Call:
+        """Record that a call needs permission. Nothing that the agent reports overrides that."""
+        known = self._open.get(key)
+        has_asked = known is not None and (known.approved or known.blocked)
+        call = self._merge(key, tool_call, may_be_new=has_asked)
+        call.blocked = True
+        call.is_draft = False
+        self._update_mark()
+        self._commit_soon()
+        return call
+
+    def approve(self, call: Call) -> None:
+        """Commit an approved call. Only then may the agent be told."""
+        call.blocked = False
+        call.approved = True
+        self.commit()
+        crashpoint(crashpoints.APPROVED)
+
+    def commit(self) -> bytes:
+        """Flush the list to disk if it has changed, and return it."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._is_urgent = False
+        if self._is_marked:  # a call's start removes the mark before anything slow
+            self._update_mark()
+        headings = (FINISHED, FAILED, STARTED)
+        if self._interruptions is not None:
+            self._interruptions.store(self._format((*headings, UNAPPROVED), CALLS_TOLD_MAX))
+        text = self._format(headings, CALLS_SHOWN_MAX).encode()
+        if self._store is not None and text != self._stored:
+            self._is_list_lost = not self._store.write(self._turn, text)
+            self._stored = text
+        self._update_mark()
+        return text
+
+    def _update_mark(self) -> None:
+        if self._store is None:
+            return
+        is_settled = self._keeps_mark and self.is_settled and not self._is_list_lost
+        if is_settled != self._is_marked:
+            self._store.set_mark(self._turn, is_settled=is_settled)
+            self._is_marked = is_settled
+
+    def _is_blocked(self, key: str) -> bool:
+        return key in self._open and self._open[key].blocked
+
+    def _merge(self, key: str, fields: Mapping[str, Any], *, may_be_new: bool) -> Call:
+        """Some models give every call the same id, so another subject can mean another call."""
+        facts = tool_calls.summarise(fields, self._cwd, self._secrets)
+        call = self._open.get(key)
+        if call is None or (may_be_new and Call(facts).describe() != call.describe()):
+            call = Call({}, id=key)
+            self._open[key] = call
+            self._calls.append(call)
+        if len(self._open) > CALLS_KEPT_MAX:
+            oldest = next(iter(self._open))
+            del self._open[oldest]
+        call.facts |= facts
+        return call
+
+    def _commit_soon(self) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(BATCH_S, self.commit)
+
+    def _format(self, headings: tuple[str, ...], calls_max: int) -> str:
+        sentences = []
+        for state in headings:
+            calls = [call for call in self._calls if call.heading == state]
+            if state == STARTED:  # calls that are only announced must not hide an approved one
+                calls.sort(key=lambda call: call.approved)
+            newest_first = list(dict.fromkeys(call.describe() for call in reversed(calls)))
+            shown = list(reversed(newest_first[:calls_max]))
+            if hidden := len(newest_first) - len(shown):
+                shown.append(f"and {hidden} more")
+            if shown:
+                sentences.append(f"{state}: {', '.join(shown)}.")
+        return " ".join([*sentences, WORK_ENDING]) if sentences else ""
+
+
+def _ends_draft(update: Mapping[str, Any], *, lacks_input: bool) -> bool:
+    """Whether a draft may have run. One that the agent gives up fails without further input."""
+    is_abandoned = update.get("status") == "failed" and "rawInput" not in update
+    return not (lacks_input or is_abandoned)
+
+
+def _find_end_state(call: Call, update: Mapping[str, Any]) -> str:
+    """Agents also say `completed` of a command that failed, or that goes on in the background."""
+    output = as_object(update.get("rawOutput"))
+    exit_status = output.get("exit_code") or as_object(output.get("metadata")).get("exit")
+    if update["status"] == "failed" or exit_status:
+        return FAILED
+    return STARTED if "background" in call.facts else FINISHED

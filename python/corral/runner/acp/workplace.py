@@ -1,0 +1,255 @@
+"""The directory of one conversation: its project, and the files that it may send from there."""
+
+import contextlib
+import os
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from corral.runner.acp.output.transcript import Transcript
+from corral.runner.acp.questions import unanswered
+from corral.runner.acp.uploads import Uploads
+from corral.runner.acp.work.interruptions import Interruptions
+from corral.runner.network.plan import Egress
+from corral.runner.projects import rights
+from corral.runner.projects.lineage import Holding, Lineage
+from corral.runner.projects.manifests import Manifest, read_manifest
+from corral.runner.projects.projects import (
+    DESCRIPTION_RECORD,
+    Location,
+    Projects,
+    is_choice,
+)
+from corral.runner.projects.provenance import Activity, Provenance
+from corral.runner.projects.tracked_files import TrackedFiles
+from corral.runner.projects.tree_search import list_start_files, record_start
+from corral.runner.projects.workspace import Workspace
+from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.protocol.plan import AcpPlan
+from corral.runner.replies.choices import escape
+from corral.runner.sandbox.confinement import Grant, Sandbox
+from corral.runner.storage.directories import HOSTS_RECORD, MOVED_RECORD, REFUSED_RECORD, Channel
+from corral.runner.vendors.default import HOST_TOOL
+from corral.runner.vendors.registry import VENDORS
+
+_KEPT = (
+    "This conversation keeps the previous one's clone of {project}, which has {work}. "
+    "Nothing was fetched."
+)
+_KEPT_FOR_AGENT = (
+    "Note from the chat system: your working directory is the previous conversation's clone, "
+    "which has {work}. Do not discard that work unless the user asks you to. "
+    "The clone may lack what was merged since."
+)
+_CLONE_FOR_AGENT = (
+    "Note from the chat system: your working directory is a separate clone of the user's "
+    "repository. This was its state when it was made. {note}"
+)
+_SANDBOX_FOR_AGENT = (
+    "Note from the chat system: you run in a sandbox, {network}. You can write your "
+    "working directory, a private home and a private /tmp. The user's home, with its tools, logins "
+    "and SSH keys, is hidden, except for paths that the operator has added. If something that you "
+    "need is missing or read-only, name it: the operator can add it to sandbox_readable or "
+    "sandbox_writable. Do not skip hooks or checks to get around it."
+)
+_MOVED = (
+    "This conversation has moved to another home, which keeps the agent's users apart. "
+    "Files outside its project have stayed behind, where the operator can get them."
+)
+_OPEN_NETWORK = "with network access"
+_CLOSED_NETWORK = (
+    "whose proxy refuses all but a few hosts. If you need another, ask for it with the tool "
+    f"{HOST_TOOL}. The user cannot reach a server that you start"
+)
+
+
+class Workplace:
+    """A location is fixed for an agent's process. Methods raise `AgentError` and `OSError`."""
+
+    def __init__(
+        self,
+        plan: AcpPlan,
+        channel: Channel,
+        location: Location | None = None,
+        projects: Projects | None = None,
+        activity: Activity | None = None,
+    ) -> None:
+        self.location = location or Location("", Path(plan.working_directory or channel.directory))
+        self.uploads = Uploads(channel)
+        self.interruptions = Interruptions(channel)
+        self.channel = channel
+        self._manifest = Manifest()
+        self._introduction: list[str] = []  # for the first prompt of a process
+        self._projects = projects
+        self._holding: Holding | None = None
+        self._described_in: Transcript | None = None
+        self._project = plan.projects.get(self.location.project)
+        channels = Path(os.path.realpath(channel.directory.parent))
+        root = Path(os.path.realpath(self.directory))
+        self.is_private = bool(self.location.branch) or self.directory == channel.directory
+        if self.is_private:
+            # Not through the directory itself, which the agent can replace with a link.
+            root = channels / self.directory.relative_to(channel.directory.parent)
+        self.root = root
+        self.channels = channels
+        activity = activity or Activity()
+        self.provenance = Provenance(channel, root, channels, activity, is_own=self.is_private)
+        self.workspace: Workspace | None = None
+        if plan.linked_files != "ignore":
+            self.workspace = Workspace(root, channels, self.provenance)
+
+    @property
+    def directory(self) -> Path:
+        return self.location.directory
+
+    @property
+    def base_branch(self) -> str:
+        """The project's setting, if it has one."""
+        if self._project is None:
+            return ""
+        return str(self._project.get("base_branch") or "")
+
+    def identify_directory(self) -> tuple[int, ...] | None:
+        """A process stays in its directory when that is renamed, mounted over or made read-only."""
+        try:
+            status = self.directory.stat()
+        except OSError:
+            return None
+        access = [os.access(self.directory, mode) for mode in (os.R_OK, os.W_OK, os.X_OK)]
+        return (status.st_dev, status.st_ino, *access)
+
+    def list_variables(self) -> dict[bytes, bytes]:
+        return {b"CORRAL_CHANNEL_DIR": bytes(self.channel.directory), b"PWD": bytes(self.directory)}
+
+    def share_new_files(self) -> contextlib.AbstractContextManager[None]:
+        return rights.share_new_files(self._project)
+
+    def prepare_grant(self, sandbox: Sandbox | None) -> Grant | None:
+        """Return what the conversation's agent sees. Its records are beside these folders."""
+        if sandbox is None:
+            return None
+        if self.workspace is not None:
+            self.workspace.hidden = sandbox.list_hidden(Path(os.path.realpath(self.directory)))
+        network = _CLOSED_NETWORK if sandbox.plan.network else _OPEN_NETWORK
+        self._introduction.append(_SANDBOX_FOR_AGENT.format(network=network))
+        # The runner writes there. As a mount point, it cannot be replaced with a link.
+        self.uploads.create_directory()
+        own = self.channel.directory
+        launchers = []
+        for vendor in VENDORS:
+            launchers += [own.parent / name for name in vendor.launchers]
+        egress = Egress(
+            granted=self.channel.locate_record(HOSTS_RECORD),
+            refused=self.channel.locate_record(REFUSED_RECORD),
+        )
+        return Grant([self.directory, own, self.uploads.directory], launchers, egress)
+
+    async def apply_order(
+        self,
+        request: PrepareRequest,
+        transcript: Transcript,
+        room: Callable[[], Awaitable[None]],
+        on_session_end: Callable[[], None],
+    ) -> bool:
+        """Run `/clear` and `!project`, and return whether the request asks for more.
+
+        If they end the session, the pool has already retired its process.
+        """
+        order = request.order
+        if order.clears:
+            await room()
+            self.channel.clear_session()
+            self.uploads.clear()
+            on_session_end()
+            transcript.add_paragraph("Started a new conversation.")
+        projects = self._projects
+        if projects is not None and order.project is not None:
+            name = projects.find_name(order.project)
+            if not name:
+                current = await projects.find_current(self.location)
+                transcript.add_paragraph(projects.format_list(current, order))
+                return False
+            await room()
+            if await self.enter(transcript, is_chosen=is_choice(request)):
+                on_session_end()
+            current = await projects.find_current(self.location)
+            projects.record_choice(self.channel, request, name)
+            transcript.add_remark(projects.describe_location(current))
+            if not (order.text or order.calls):
+                self._clear_description()
+        if not order.has_move:
+            return True
+        return bool(order.text or order.calls or request.files)
+
+    async def enter(self, transcript: Transcript, *, is_chosen: bool = False) -> bool:
+        """Prepare the directory before the agent starts. Return whether that ends a session."""
+        if self._projects is None:
+            return False
+        if self.channel.has_record(MOVED_RECORD):
+            transcript.note(_MOVED)
+            self.add_note(f"Note from the chat system: {_MOVED}")
+            self.channel.remove_records(MOVED_RECORD)
+        if self.location.branch and self._holding is None:
+            self._holding = await self._projects.take_over(self.channel, self.location)
+            self.location = self.location._replace(branch=self._holding.branch)
+            if work := self._holding.news:
+                transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
+        note = await self._projects.prepare(self.channel, self.location, is_chosen=is_chosen)
+        if self.location.branch:
+            self._load_manifest(transcript)
+        description = self.channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
+        if description and self._described_in is not transcript:
+            transcript.add_remark(f"({description})")
+            self._described_in = transcript
+        if note:
+            transcript.note(note)
+        ended = self._projects.record(self.channel, self.location)
+        if ended:
+            transcript.add_paragraph("Started a new conversation.")
+        if not self.is_private:
+            await record_start(self._projects.git, self.channel, self.root)
+            if self.workspace is not None and self.provenance.tracked is None:
+                paths = await list_start_files(self._projects.git, self.channel, self.root)
+                self.provenance.tracked = TrackedFiles(paths)
+        return ended
+
+    def restore_rules(self, transcript: Transcript, hidden: list[Path]) -> None:
+        """Load what decides which files may be sent, without starting the agent."""
+        self.provenance.restore()
+        if self.location.branch:
+            self._load_manifest(transcript)
+        if self.workspace is not None:
+            self.workspace.hidden = hidden
+
+    def add_note(self, note: str) -> None:
+        self._introduction.append(note)
+
+    def take_notes(self) -> str:
+        """Return what the agent must be told before its next prompt, if anything."""
+        self._clear_description()
+        if self._projects is not None:
+            self._projects.mark_used(self.location)
+        notes = self._introduction
+        self._introduction = []
+        notes += [self.interruptions.take_note(), unanswered.take_note(self.channel)]
+        if self._holding is not None and self._holding.news:
+            notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))
+            self._holding = self._holding._replace(news="")
+            lineage = Lineage(self.channel, self.location.first_session)
+            with contextlib.suppress(OSError):  # on a full disk, the next process is told again
+                lineage.write_holding(self.location.project, self._holding)
+        return "\n\n".join(filter(None, notes))
+
+    def _load_manifest(self, transcript: Transcript) -> None:
+        manifest = read_manifest(self.directory)
+        if manifest.note and manifest != self._manifest:
+            self._introduction.append(_CLONE_FOR_AGENT.format(note=manifest.note))
+        self._manifest = manifest
+        transcript.add_private_texts(manifest.copied.values(), manifest.plain_words)
+        if self.workspace is not None:
+            self.workspace.copied = [Path(name) for name in manifest.copied]
+
+    def _clear_description(self) -> None:
+        if self._described_in is not None:
+            self._described_in = None
+            with contextlib.suppress(OSError):  # on a full disk, it is repeated
+                self.channel.write_record(DESCRIPTION_RECORD, {}, flush=False)

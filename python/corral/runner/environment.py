@@ -1,0 +1,86 @@
+"""The variables and the directory that runs inherit from their runner.
+
+A unit's PATH, environment files and credentials are meant for the runs. The runner's own settings
+and systemd's service variables are not.
+"""
+
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from corral.core.env_files import read_env_file
+from corral.core.errors import UsageError
+from corral.runner.sandbox.confinement import Sandbox
+
+_PREFIXES = ("COWBOY_", "CORRAL_", "LISTEN_", "MEMORY_PRESSURE_", "WATCHDOG_")
+_NAMES = frozenset(
+    {
+        "FDSTORE",
+        "INVOCATION_ID",
+        "JOURNAL_STREAM",
+        "MAINPID",
+        "MANAGERPID",
+        "NOTIFY_SOCKET",
+        "SYSTEMD_EXEC_PID",
+        "TRACEPARENT",
+    }
+)
+
+
+def for_runs(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that runs inherit."""
+    return {
+        name: value
+        for name, value in environ.items()
+        if name not in _NAMES and not name.startswith(_PREFIXES)
+    }
+
+
+@dataclass
+class Inheritance:
+    """What runs get from their runner. The files and the directory may come and go.
+
+    `env_files` override `given`, except for its `required` names. `reload` updates `variables` in
+    place, so the plans that were built on them follow.
+    """
+
+    given: Mapping[str, str] = field(default_factory=dict, repr=False)
+    env_files: Sequence[Path] = ()
+    required: Sequence[str] = ()
+    path_suffix: str | None = None
+    directory: Path | None = None
+    sandbox: Sandbox | None = None
+    variables: dict[str, str] = field(init=False, repr=False)
+
+    def __post_init__(self) -> None:
+        self.variables = dict(self.given)
+
+    def reload(self) -> None:
+        """Raises `CorralError`, and then changes nothing."""
+        variables = {**self.given, **read_variables(self.env_files, self.required, self.given)}
+        if self.path_suffix:
+            variables["PATH"] = f"{variables.get('PATH', os.defpath)}:{self.path_suffix}"
+        if self.sandbox:
+            variables = self.sandbox.default_variables | variables | self.sandbox.variables
+        self.variables.clear()
+        self.variables.update(variables)
+
+
+def read_variables(
+    env_files: Iterable[Path], names: Iterable[str], environ: Mapping[str, str]
+) -> dict[str, str]:
+    """Read the variables that the user passed on. `--env` overrides `--env-file`."""
+    variables: dict[str, str] = {}
+    for file in env_files:
+        variables |= read_env_file(file)
+    for name in names:
+        if name not in environ:
+            raise UsageError(
+                f"--env {name}: the variable is not set",
+                hint="export it first; for a service, then repeat `corral service install`",
+            )
+        variables[name] = environ[name]
+    if reserved := sorted(variables.keys() - for_runs(variables).keys()):
+        raise UsageError(f"the variable {reserved[0]} is reserved and cannot be passed on")
+    return variables

@@ -1,0 +1,143 @@
+"""A hand-off's records: a chat's owner, an offer, and the conversations that a chat has left."""
+
+import contextlib
+import os
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final, TypeVar
+
+from corral.core.clock import wall_ms
+from corral.core.crashpoints import crashpoint, register
+from corral.core.shapes import as_list, as_object
+from corral.runner.projects.lineage import PROJECT_RECORD
+from corral.runner.projects.projects import Location, Projects
+from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.replies.choices import escape, format_name
+from corral.runner.storage.directories import Channel
+
+SWITCH_STORED = register("handoff.switch.stored", "a switch is decided; nothing else has changed")
+SWITCH_CLEARED = register("handoff.switch.cleared", "a switch has removed the old session's id")
+
+CHAT_RECORD: Final = "chat"
+OFFER_RECORD: Final = "offer"
+OFFER_LIFETIME_H: Final = 24
+EARLIER_MAX: Final = 20
+TITLE: Final = "title"  # in the `choices` of a session that was handed off
+_SWITCH_RECORD: Final = "handoff"
+_KEPT_RECORDS: Final = ("choices", "usage", "files", "start")
+
+_Record = TypeVar("_Record")
+
+
+@dataclass(frozen=True, slots=True)
+class ChatRecord:
+    """The routing of a conversation's first message. Its sender is the `owner`."""
+
+    session: str
+    channel: str
+    owner: str
+    place: str
+    group: bool
+
+    def build_request(self, source: str) -> PrepareRequest:
+        """Return an empty message, which locates the conversation and names its variables."""
+        return PrepareRequest(
+            turn="",
+            attempt=1,
+            source=source,
+            prompt=b"",
+            entry="",
+            sender=None,
+            channel=os.fsencode(self.channel),
+            session=self.session,
+            resumed=False,
+            traceparent=None,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """`root` is the folder in which the terminal's program keeps its sessions."""
+
+    session_id: str
+    title: str
+    folder: str
+    root: str
+    made_ms: int
+
+    @property
+    def is_expired(self) -> bool:
+        return wall_ms() > self.made_ms + OFFER_LIFETIME_H * 3_600_000
+
+    def describe(self) -> str:
+        return f"“{escape(self.title)}” ({self.session_id[:8]}) in {format_name(self.folder)}"
+
+    def compose_notice(self) -> str:
+        return (
+            f"Your terminal offers the session {self.describe()}.\n\n"
+            "Send `!handoff accept` to continue it here, or `!handoff decline`. "
+            f"The offer lasts {OFFER_LIFETIME_H} hours."
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Bookmark:
+    """What a channel needs to continue a session."""
+
+    session_id: str
+    project: str
+    first_session: str
+    records: dict[str, Any] = field(default_factory=dict)
+
+    def describe(self) -> str:
+        title = as_object(self.records.get("choices")).get(TITLE)
+        name = f"the session “{escape(title)}”" if title else "the conversation that began here"
+        return f"{name} (project {escape(self.project)})" if self.project else name
+
+
+def parse_record(kind: type[_Record], fields: object) -> _Record | None:
+    """Return None for a missing or damaged record."""
+    with contextlib.suppress(TypeError):
+        return kind(**as_object(fields))
+    return None
+
+
+def list_earlier(channel: Channel) -> list[Bookmark]:
+    """Return the sessions that the channel has left, the latest first."""
+    stored = as_list(channel.read_record(_SWITCH_RECORD).get("earlier"))
+    bookmarks = (parse_record(Bookmark, fields) for fields in stored)
+    return [bookmark for bookmark in bookmarks if bookmark]
+
+
+def commit_switch(channel: Channel, current: Location, target: Bookmark) -> None:
+    """Decide a switch with one write. `finish_switch` must follow. Raises `OSError`."""
+    earlier = [
+        bookmark for bookmark in list_earlier(channel) if bookmark.session_id != target.session_id
+    ]
+    if session_id := channel.session_id():
+        records = {name: channel.read_record(name) for name in _KEPT_RECORDS}
+        if project := channel.read_record(PROJECT_RECORD):
+            records[PROJECT_RECORD] = project
+        earlier.insert(0, Bookmark(session_id, current.project, current.first_session, records))
+    record = {
+        "target": asdict(target),
+        "earlier": [asdict(bookmark) for bookmark in earlier[:EARLIER_MAX]],
+    }
+    channel.write_record(_SWITCH_RECORD, record, flush=True)
+    crashpoint(SWITCH_STORED)
+
+
+def finish_switch(channel: Channel, projects: Projects) -> None:
+    """Apply a committed switch, if there is one. It is idempotent. Raises `OSError`."""
+    record = channel.read_record(_SWITCH_RECORD)
+    target = parse_record(Bookmark, record.pop("target", None))
+    if target is None:
+        return
+    channel.clear_session()
+    crashpoint(SWITCH_CLEARED)
+    project = target.records.pop(PROJECT_RECORD, {"name": target.project})
+    projects.store_record(channel, target.first_session, project)
+    for name, fields in target.records.items():
+        channel.write_record(name, fields, flush=True)
+    channel.commit_session_id(target.session_id)
+    # The record no longer has a target, which marks the switch as finished.
+    channel.write_record(_SWITCH_RECORD, record, flush=True)

@@ -1,0 +1,190 @@
+"""Forward HTTP requests: to a model's API with the real key, or in plain to an allowed host."""
+
+import contextlib
+import re
+from collections.abc import Mapping, Sequence
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import unquote
+
+import aiohttp
+from aiohttp import web
+from yarl import URL
+
+from corral.core.http import client
+from corral.core.http.proxies import find_proxy
+from corral.runner.network.hosts import Host, parse_url
+from corral.runner.network.policy import Policy, ProxyError
+from corral.runner.network.spec import Route
+from corral.runner.network.tunnels import CONNECT_TIMEOUT_S
+
+ERROR_MAX_BYTES: Final = 1024 * 1024
+HEADER_MAX_BYTES: Final = 16 * 1024
+ECHO_MIN_CHARS: Final = 8  # a shorter key may be an ordinary word
+API_METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")  # TRACE echoes the key
+_HOP_HEADER: Final = re.compile(
+    r"connection|keep-alive|proxy-.*|te|trailer|transfer-encoding|upgrade|expect|host",
+    re.IGNORECASE,
+)
+# With its own credential, an agent could store data in somebody else's account.
+_CREDENTIAL_HEADER: Final = re.compile(
+    r"authorization|cookie|.*api[-_]?key|x-goog-(user-project|iam-.*)|x-(http-)?method.*",
+    re.IGNORECASE,
+)
+_CREDENTIAL_PARAMETER: Final = re.compile(
+    r"\$?(key|api[-_]?key|(access|oauth|bearer)_token|userproject|httpheaders)", re.IGNORECASE
+)
+
+Headers = list[tuple[str, str]]
+
+
+class Forwarder:
+    """It follows no redirect, and keeps no cookie."""
+
+    def __init__(self, policy: Policy) -> None:
+        self._policy = policy
+        self._http = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0),
+            request_class=client.VerifiedRequest,
+            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+        )
+
+    def create_protocol(self, routes: Sequence[Route]) -> web.RequestHandler:
+        """Serve one connection to the port of these routes, or without any, to the proxy's."""
+        server = web.Server(
+            partial(self._handle, routes),
+            handler_cancellation=True,  # a model stops when its client has left
+            auto_decompress=False,
+            access_log=None,
+            max_field_size=HEADER_MAX_BYTES,
+        )
+        return server()
+
+    async def _handle(
+        self, routes: Sequence[Route], request: web.BaseRequest
+    ) -> web.StreamResponse:
+        try:
+            if routes:
+                return await self._call_api(_choose_route(routes, request), request)
+            return await self._fetch_plain(request)
+        except ProxyError as error:
+            return web.Response(status=error.status, reason=str(error), text=f"{error}\n")
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            cause = client.find_cause(error)
+            text = cause.text if cause else "the server is unreachable"
+            return web.Response(status=HTTPStatus.BAD_GATEWAY, text=f"Corral's proxy: {text}\n")
+
+    async def _call_api(self, route: Route, request: web.BaseRequest) -> web.StreamResponse:
+        headers = [
+            (name, value)
+            for name, value in _copy_headers(request.headers, "accept-encoding")
+            if not _CREDENTIAL_HEADER.fullmatch(name)
+        ]
+        scheme = "Bearer " if route["header"] == "Authorization" else ""
+        headers.append((route["header"], scheme + route["key"]))
+        path, _, query = request.raw_path.partition("?")
+        parameters = [
+            parameter
+            for parameter in re.split("[&;]", query)
+            if not _CREDENTIAL_PARAMETER.fullmatch(unquote(parameter.partition("=")[0]))
+        ]
+        url = f"{route['origin']}{path}?{'&'.join(parameters)}".removesuffix("?")
+        proxy = find_proxy(route["origin"])
+        async with await self._send(request, url, headers, proxy, decodes=True) as response:
+            copied = _copy_headers(response.headers, "content-encoding", "content-length")
+            headers = [(name, _hide_key(route, value)) for name, value in copied]
+            if response.status < HTTPStatus.MULTIPLE_CHOICES:
+                return await _stream(request, response, headers)
+            # Some servers quote a key that they reject.
+            text = _hide_key(route, (await _read_error(response)).decode("latin-1"))
+            return web.Response(
+                status=response.status, headers=headers, body=text.encode("latin-1")
+            )
+
+    async def _fetch_plain(self, request: web.BaseRequest) -> web.StreamResponse:
+        target = request.raw_path
+        if not target.startswith("http://"):
+            raise ProxyError(HTTPStatus.BAD_REQUEST, "Expected CONNECT or an http:// URL")
+        host, addresses, proxy = await self._policy.admit(parse_url(target), "http")
+        headers = [*_copy_headers(request.headers), ("Host", host.authority.removesuffix(":80"))]
+        path = URL(target, encoded=True).raw_path_qs
+        for name in [host.name] if proxy else addresses:
+            url = f"http://{Host(name, host.port).authority}{path}"
+            with contextlib.suppress(aiohttp.ClientConnectorError):  # so nothing was sent
+                async with await self._send(request, url, headers, proxy) as response:
+                    return await _stream(request, response, _copy_headers(response.headers))
+        raise ProxyError(HTTPStatus.BAD_GATEWAY, "Host unreachable")
+
+    async def _send(
+        self,
+        request: web.BaseRequest,
+        url: str,
+        headers: Headers,
+        proxy: str | None,
+        *,
+        decodes: bool = False,
+    ) -> aiohttp.ClientResponse:
+        if request.transport and request.headers.get("Expect", "").lower() == "100-continue":
+            request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        return await self._http.request(
+            request.method,
+            URL(url, encoded=True),
+            headers=headers,
+            data=request.content.iter_any() if request.body_exists else None,
+            proxy=proxy,
+            allow_redirects=False,
+            auto_decompress=decodes,
+        )
+
+
+def _choose_route(routes: Sequence[Route], request: web.BaseRequest) -> Route:
+    """Several keys can share a server. The client's placeholder says which one it means."""
+    if request.headers.get("Upgrade", "").lower() == "websocket":
+        raise ProxyError(HTTPStatus.UPGRADE_REQUIRED)  # Codex then uses plain requests
+    path = request.raw_path.partition("?")[0]
+    below = [route for route in routes if f"{path}/".startswith(f"{route['path']}/")]
+    may_climb = ".." in re.split(r"[/\\;]", unquote(unquote(path)))
+    if request.method not in API_METHODS or may_climb or not below:
+        raise ProxyError(HTTPStatus.FORBIDDEN, "Method or path outside the API")
+    sent = {value.removeprefix("Bearer ") for value in request.headers.values()}
+    return next((route for route in below if route["placeholder"] in sent), below[0])
+
+
+def _copy_headers(headers: Mapping[str, str], *omitted: str) -> Headers:
+    return [
+        (name, value)
+        for name, value in headers.items()
+        if not _HOP_HEADER.fullmatch(name) and name.lower() not in omitted
+    ]
+
+
+def _hide_key(route: Route, text: str) -> str:
+    if len(route["key"]) < ECHO_MIN_CHARS:
+        return text
+    return text.replace(route["key"], route["placeholder"])
+
+
+async def _read_error(response: aiohttp.ClientResponse) -> bytes:
+    body = b""
+    async for chunk in response.content.iter_any():
+        body += chunk
+        if len(body) > ERROR_MAX_BYTES:
+            return b""
+    return body
+
+
+async def _stream(
+    request: web.BaseRequest, response: aiohttp.ClientResponse, headers: Headers
+) -> web.StreamResponse:
+    stream = web.StreamResponse(status=response.status, headers=headers)
+    try:
+        await stream.prepare(request)
+        async for chunk in response.content.iter_any():
+            await stream.write(chunk)
+    except (aiohttp.ClientError, OSError):
+        if request.transport:  # a response that was cut must not look complete
+            request.transport.close()
+    return stream

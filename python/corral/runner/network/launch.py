@@ -1,0 +1,125 @@
+"""Build the command and the variables that start a sandbox below its proxy."""
+
+import itertools
+import json
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from corral.core.http import proxies
+from corral.runner.network import apis
+from corral.runner.network.hosts import LOCAL_NAMES, Host
+from corral.runner.network.plan import PROXY_PORT, REFUSALS_SUFFIX, Egress, NetworkPlan
+from corral.runner.network.spec import SPEC_VARIABLE, Route, Spec
+from corral.runner.python_command import build_python_command
+from corral.runner.vendors.providers import PROVIDERS, Endpoint
+from corral.runner.vendors.registry import VENDORS
+
+UNPRIVILEGED_PORT_MIN: Final = 1024
+_LISTENERS: Final = Path(__file__).with_name("listeners.py")
+_PROXY_VARIABLE: Final = re.compile(r"(https?|all|no)_proxy", re.IGNORECASE)
+
+
+def isolate_command(
+    plan: NetworkPlan,
+    prefix: Sequence[str],
+    command: Sequence[str],
+    variables: Mapping[str, str],
+    egress: Egress | None,
+) -> tuple[list[str], dict[str, str]]:
+    """`prefix` starts bubblewrap. Raises `ConfigError`."""
+    reach = apis.find_reach(plan, command, variables, logs_in=bool(egress and egress.logs_in))
+    inside = {
+        name: value
+        for name, value in apis.hide_keys(reach.keyed, variables).items()
+        if not _PROXY_VARIABLE.fullmatch(name)  # the operator's may have a password
+    }
+    if egress is None:
+        return [*prefix, *command], inside
+
+    keyed = reach.keyed if egress.uses_keys else []
+    relays = {host.port: host for host in reach.allowed if can_keep_port(host)}
+    routes = _plan_routes(keyed, variables, taken=set(relays))
+    command = _direct_to_routes(routes, command, inside)
+    inside |= _describe_proxy(inside)
+    if egress.uses_keys:
+        for vendor in VENDORS:
+            command += vendor.adapt_to_isolation(command, inside)
+
+    logs = [plan.records.with_suffix(REFUSALS_SUFFIX), egress.refused]
+    spec = Spec(
+        port=PROXY_PORT,
+        relays=[str(host) for host in relays.values()],
+        routes=routes,
+        allowed=[str(host) for host in reach.allowed],
+        closed=[str(host) for host in reach.closed],
+        granted=str(egress.granted) if egress.granted and plan.may_ask else "",
+        logs=[str(path) for path in logs if path],
+        variables={name: variables[name] for name in proxies.VARIABLES if name in variables},
+    )
+    proxy = build_python_command(f"{__package__}.proxy_main")
+    listeners = [sys.executable, "-IS", str(_LISTENERS)]
+    return [*proxy, *prefix, *listeners, *command], inside | {SPEC_VARIABLE: json.dumps(spec)}
+
+
+def can_keep_port(host: Host) -> bool:
+    """Whether the sandbox can have this server on the same port of its own loopback."""
+    return host.is_localhost and host.port >= UNPRIVILEGED_PORT_MIN and host.port != PROXY_PORT
+
+
+def _plan_routes(
+    keyed: Sequence[Endpoint], variables: Mapping[str, str], taken: set[int]
+) -> list[Route]:
+    hosts = [apis.locate_host(endpoint) for endpoint in keyed]
+    ports = {host: host.port for host in hosts if can_keep_port(host)}
+    taken = taken | set(ports.values())
+    free = (port for port in itertools.count(PROXY_PORT + 1) if port not in taken)
+    routes = []
+    for endpoint, host in zip(keyed, hosts, strict=True):
+        if host not in ports:
+            ports[host] = next(free)
+        url = urlsplit(endpoint.url)
+        route = Route(
+            port=ports[host],
+            origin=f"{url.scheme}://{url.netloc}",
+            path=url.path.rstrip("/"),
+            header=endpoint.header,
+            key=variables[endpoint.variable].strip(),
+            placeholder=apis.name_placeholder(endpoint.variable),
+        )
+        routes.append(route)
+    return routes
+
+
+def _direct_to_routes(
+    routes: Sequence[Route], command: Sequence[str], inside: dict[str, str]
+) -> list[str]:
+    """Replace each base URL in the variables, and return the command with the same change."""
+
+    def redirect(text: str) -> str:
+        for route in routes:
+            pattern = f"(?i:{re.escape(route['origin'])})(?={re.escape(route['path'])}(?![\\w.:-]))"
+            text = re.sub(pattern, f"http://127.0.0.1:{route['port']}", text)
+        return text
+
+    for provider in PROVIDERS.values():
+        url = provider.locate(inside)
+        if redirect(url) != url:
+            inside[provider.url_variable] = url
+    inside.update({name: redirect(value) for name, value in inside.items()})
+    return [redirect(word) for word in command]
+
+
+def _describe_proxy(inside: Mapping[str, str]) -> dict[str, str]:
+    url = f"http://127.0.0.1:{PROXY_PORT}"
+    own = ",".join(LOCAL_NAMES)
+    variables = {"HTTP_PROXY": url, "HTTPS_PROXY": url, "NO_PROXY": own}
+    variables |= {name.lower(): value for name, value in variables.items()}
+    java = [inside.get("JAVA_TOOL_OPTIONS", "")]
+    for scheme in ("http", "https"):
+        java += [f"-D{scheme}.proxyHost=127.0.0.1", f"-D{scheme}.proxyPort={PROXY_PORT}"]
+    java.append("-Daether.connector.http.useSystemProperties=true")  # for Maven 3.9
+    return variables | {"NODE_USE_ENV_PROXY": "1", "JAVA_TOOL_OPTIONS": " ".join(java).strip()}

@@ -1,0 +1,70 @@
+"""Start the sandbox in the arguments, be its proxy, and exit as it does."""
+
+import gc
+import importlib
+import json
+import os
+import select
+import signal
+import socket
+import sys
+import threading
+
+from corral.core.imports import hide_ca_bundle
+from corral.runner.network import listeners
+from corral.runner.network.spec import SPEC_VARIABLE, Spec
+
+
+def main() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    spec: Spec = json.loads(os.environ.pop(SPEC_VARIABLE))
+    ports = {spec["port"], *(route["port"] for route in spec["routes"])}
+    ports |= {int(relay.rpartition(":")[2]) for relay in spec["relays"]}
+    ours, theirs = socket.socketpair()
+    with theirs:
+        theirs.set_inheritable(True)
+        os.environ[listeners.VARIABLE] = " ".join(map(str, (theirs.fileno(), *ports)))
+        pid = os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)
+    waiter = threading.Thread(target=_exit_with, args=(pid,), daemon=True)
+    waiter.start()
+    _detach(spec)
+    if spec["routes"]:
+        _import_forwarder()  # while the sandbox starts
+
+    sockets = []
+    with ours:
+        for _ in ports:
+            descriptors = socket.recv_fds(ours, 1, 2)[1]
+            if not descriptors:  # the sandbox has failed, and says why
+                waiter.join()
+            sockets += [socket.socket(fileno=descriptor) for descriptor in descriptors]
+    if not spec["routes"]:  # many commands never connect, and need not pay for the import
+        select.select(sockets, [], [])
+    from corral.runner.network.proxy import run_proxy
+
+    run_proxy(spec, sockets)
+
+
+def _import_forwarder() -> None:
+    gc.disable()
+    with hide_ca_bundle():
+        importlib.import_module("corral.runner.network.forwarding")
+    gc.freeze()
+    gc.enable()
+
+
+def _detach(spec: Spec) -> None:
+    """The input, the output, the directory and the variables are the agent's."""
+    null = os.open(os.devnull, os.O_RDWR)
+    os.dup2(null, 0)
+    os.dup2(null, 1)
+    os.chdir("/")
+    os.environ.clear()
+    os.environ.update(spec["variables"])
+
+
+def _exit_with(pid: int) -> None:
+    status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    if status < 0:
+        os.kill(os.getpid(), -status)
+    os._exit(status & 0xFF)

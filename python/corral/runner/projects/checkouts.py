@@ -1,0 +1,221 @@
+"""Clone projects for conversations, and remove clones that hold no work when there are too many.
+
+A checkout is built and removed under a temporary name, so a directory with its real name is
+complete.
+"""
+
+import asyncio
+import contextlib
+import glob
+import os
+import re
+import secrets
+import time
+import uuid
+from collections.abc import Awaitable, Callable
+from itertools import islice
+from pathlib import Path
+
+from corral.core import logs
+from corral.core.crashpoints import crashpoint
+from corral.runner import crashpoints
+from corral.runner.projects.cloning import CloneRequest, SourceError, create_clone
+from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.manifests import remove_manifest
+from corral.runner.projects.pushed_branches import record_pushed_branch
+from corral.runner.projects.unfinished import list_work
+from corral.runner.protocol.messages import Clone, RunOutcome
+from corral.runner.protocol.plan import AcpPlan
+from corral.runner.replies.outcome import AgentError
+from corral.runner.supervision.launcher import Launcher
+
+TEMPORARY_PREFIX = ".temporary-"
+UNKNOWN_WORK = "contents that git could not inspect"
+LISTING_TIMEOUT_S = 20.0
+BRANCH_MAX_CHARS = 200
+INSPECTIONS_MAX = 4  # at a time, for a listing
+KEEP_S = 60.0  # how long an untouched clone is assumed to still have its work
+REF_FOLDERS_MAX = 100
+
+_log = logs.get("cowboy.runner")
+
+
+class Checkouts:
+    """The checkouts of one source.
+
+    `is_busy` says whether a conversation is working in a checkout, or waits for an answer there.
+    `vacate` stops its idle agent.
+    """
+
+    def __init__(
+        self,
+        plan: AcpPlan,
+        directory: Path,
+        launcher: Launcher,
+        is_busy: Callable[[Path], bool],
+        vacate: Callable[[Path], Awaitable[None]],
+    ) -> None:
+        self.directory = directory
+        self._plan = plan
+        self.git = Git(plan, launcher)
+        self.leaders = self.git.leaders
+        self._is_busy = is_busy
+        self._vacate = vacate
+        self._lock = asyncio.Lock()
+        self._used: set[Path] = set()  # since the current search for room began
+        self._kept: dict[Path, tuple[list[int], float]] = {}  # its versions, and an expiry
+
+    async def provide(self, request: CloneRequest) -> str:
+        """Clone unless the checkout exists, and describe a new one. Raises `AgentError`."""
+        if self.mark_used(request.checkout):
+            return ""
+        async with self._lock:
+            try:
+                await self._remove_leftovers()
+                await self._make_room()
+                return await self._clone(request)
+            except CommandError as error:
+                await self._remove_leftovers()
+                detail = "the project could not be cloned; ask the operator, who can see the cause"
+                if isinstance(error, SourceError):
+                    detail = f"the project could not be cloned: {error.reason}; ask the operator"
+                raise AgentError(RunOutcome.START_FAILED, detail, str(error)) from error
+
+    def locate(self, project: str, ident: str) -> Path:
+        """`ident` is a UUID."""
+        return self.directory / f"{project}-{ident}"
+
+    def set_aside(self, checkout: Path) -> None:
+        """Free the path. The clone keeps its ignored files until its place is needed."""
+        with contextlib.suppress(FileNotFoundError):
+            checkout.rename(self.locate(_parse_project(checkout), str(uuid.uuid4())))
+        remove_manifest(checkout)
+
+    async def describe_work(self, checkout: Path) -> str:
+        """Return the unfinished work. It is empty only if there certainly is none."""
+        try:
+            checkout.lstat()  # noqa: ASYNC240  the runner has no threads
+        except FileNotFoundError:
+            return ""
+        try:
+            return ", ".join(await list_work(self.git, checkout))
+        except CommandError:
+            return UNKNOWN_WORK
+
+    async def read_branch(self, checkout: Path) -> str:
+        """Return the branch that is checked out, or "" if git names none."""
+        try:
+            branch = await self.git.run_in(checkout, "branch", "--show-current")
+        except (CommandError, OSError):
+            return ""
+        return branch[:BRANCH_MAX_CHARS]
+
+    async def list_clones(self) -> list[Clone]:
+        slots = asyncio.Semaphore(INSPECTIONS_MAX)
+        # Unlike `Path.glob`, this raises no error, which would stop the runner.
+        names = glob.glob("*", root_dir=self.directory)  # noqa: PTH207
+        checkouts = [self.directory / name for name in sorted(names)]
+        return await asyncio.gather(*(self._inspect(checkout, slots) for checkout in checkouts))
+
+    async def _inspect(self, checkout: Path, slots: asyncio.Semaphore) -> Clone:
+        work = UNKNOWN_WORK
+        branch = ""
+        with contextlib.suppress(OSError):  # includes the timeout
+            async with asyncio.timeout(LISTING_TIMEOUT_S), slots:
+                work = await self.describe_work(checkout)
+                branch = await self.read_branch(checkout)
+        return Clone(
+            project=_parse_project(checkout),
+            path=str(checkout),
+            branch=branch,
+            work=work,
+            in_use=self._is_busy(checkout),
+        )
+
+    def mark_used(self, checkout: Path) -> bool:
+        """Return whether the checkout exists. The least recently used one is removed first."""
+        self._used.add(checkout)
+        try:
+            os.utime(checkout)
+        except FileNotFoundError:
+            return False
+        return True
+
+    async def _clone(self, request: CloneRequest) -> str:
+        partial = self._new_temporary_path()
+        description = await create_clone(self.git, request, partial)
+        with contextlib.suppress(CommandError):  # after a power cut, files must not look edited
+            await self.git.run("sync", "-f", str(partial))
+        partial.rename(request.checkout)
+        _log.info("checkout_created", path=str(request.checkout))
+        crashpoint(crashpoints.CLONED)
+        return description
+
+    async def _make_room(self) -> None:
+        checkouts = sorted(self.directory.glob("[!.]*"), key=lambda path: path.lstat().st_mtime_ns)
+        excess = len(checkouts) + 1 - self._plan.checkouts_max
+        now_s = time.monotonic()
+        self._kept = {path: kept for path, kept in self._kept.items() if kept[1] > now_s}
+        for checkout in checkouts:
+            if excess > 0 and await self._remove_if_unused(checkout):
+                excess -= 1
+        if excess > 0:
+            detail = (
+                "all checkouts are in use or have uncommitted or unpushed work; "
+                "finish some in other conversations, or ask the operator to run `corral clones` "
+                "or raise checkouts_max"
+            )
+            raise AgentError(RunOutcome.START_FAILED, detail, f"checkouts: {self.directory}")
+
+    async def _remove_if_unused(self, checkout: Path) -> bool:
+        """Remove a checkout that is idle and has no unfinished work. Return whether it is gone."""
+        if self._is_busy(checkout) or await self._may_have_work(checkout):
+            return False
+        if self._is_busy(checkout):  # a turn may have started while git ran
+            return False
+        self._used.discard(checkout)
+        await self._vacate(checkout)
+        await record_pushed_branch(self.git, checkout)
+        # A turn may have run there since the first look.
+        if await self.describe_work(checkout) or checkout in self._used or self._is_busy(checkout):
+            return False
+        with contextlib.suppress(FileNotFoundError):  # the operator has just deleted it
+            checkout.rename(self._new_temporary_path())  # noqa: ASYNC240  atomic with the check
+        remove_manifest(checkout)
+        _log.info("checkout_removed", path=str(checkout))
+        await self._remove_leftovers()
+        return True
+
+    async def _may_have_work(self, checkout: Path) -> bool:
+        """Only a yes is remembered, so that a further refusal runs no git."""
+        versions = _read_versions(checkout)
+        if checkout in self._kept and self._kept[checkout][0] == versions:
+            return True
+        if not await self.describe_work(checkout):
+            return False
+        self._kept[checkout] = (versions, time.monotonic() + KEEP_S)
+        return True
+
+    async def _remove_leftovers(self) -> None:
+        if leftovers := [str(path) for path in self.directory.glob(f"{TEMPORARY_PREFIX}*")]:
+            with contextlib.suppress(CommandError):  # the next clone tries again
+                await self.git.run("rm", "-rf", "--", *leftovers)
+
+    def _new_temporary_path(self) -> Path:
+        return self.directory / f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}"
+
+
+def _read_versions(checkout: Path) -> list[int]:
+    """Return what changes with each prompt, and when git writes the index or a ref."""
+    refs = [
+        Path(folder) for folder, _, _ in islice(os.walk(checkout / ".git/refs"), REF_FOLDERS_MAX)
+    ]
+    versions = []
+    for folder in (checkout, checkout / ".git", *refs):
+        with contextlib.suppress(OSError):
+            versions.append(folder.lstat().st_ctime_ns)
+    return versions
+
+
+def _parse_project(checkout: Path) -> str:
+    return re.sub(r"-[0-9a-f-]{36}\Z", "", checkout.name)

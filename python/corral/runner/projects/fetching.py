@@ -1,0 +1,184 @@
+"""Fetch a branch from a remote into a clone that no agent has had yet.
+
+Git tries the user's logins, and then those in the agent's sandbox. The agent chooses what git runs
+there, so that attempt writes a scratch repository, and only a bundle of objects leaves it.
+"""
+
+import asyncio
+import contextlib
+import os
+import re
+import shutil
+import stat
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from urllib.parse import unquote
+
+from corral.core.crashpoints import crashpoint
+from corral.runner import crashpoints
+from corral.runner.projects.git import NO_HOOKS, CommandError, Git
+from corral.runner.projects.git_settings import Setting, format_variables
+from corral.runner.projects.repository import Repository
+
+FETCH_TIMEOUT_S = 60
+FETCH = (
+    "-c",
+    "gc.auto=0",
+    "-c",
+    "maintenance.auto=false",
+    "fetch",
+    "--quiet",
+    "--no-tags",
+    "--no-recurse-submodules",
+    "--no-write-fetch-head",
+    "--update-shallow",
+)
+_PROTOCOLS = "file:git:http:https:ssh"  # any other one names a program
+_LOGIN_SETTING = re.compile(r"core\.sshcommand|credential\..+")
+_URL_LOGIN = re.compile(r"(https?://)([^/:]*):?([^/]*)@([^/]+)", re.IGNORECASE)
+_HELPER = '!f() { printf "username=%s\\npassword=%s\\n" "$URL_USER" "$URL_PASSWORD"; }; f'
+_NO_BRANCH = "couldn't find remote ref"
+_TIMED_OUT = "it took too long"
+_CAUSES = {
+    "Host key verification failed": "the server's host key is unknown or has changed",
+    r"Permission denied \(|Authentication failed|could not read (Username|Password)": (
+        "no login works without a prompt"
+    ),
+    "transport '.*' not allowed": "its protocol is not allowed",
+}
+
+
+class FetchError(Exception):
+    """The message is a cause that the sender may see. Git's own words may contain a secret."""
+
+
+class FreshClone:
+    """A clone under its temporary name."""
+
+    def __init__(self, git: Git, source: Repository, directory: Path) -> None:
+        self._git = git
+        self._source = source
+        self._directory = directory
+
+    async def run(self, *arguments: str, login: str = "") -> str:
+        """Run git outside the sandbox. It may use the credentials in the URL `login`."""
+        environment = self._git.environment
+        variables = {
+            "GIT_CONFIG_SYSTEM": self._source.variables["GIT_CONFIG_SYSTEM"],
+            "GIT_ALLOW_PROTOCOL": environment.get("GIT_ALLOW_PROTOCOL", _PROTOCOLS),
+        }
+        if not self._source.is_partial:
+            variables["GIT_NO_LAZY_FETCH"] = "1"
+        # An `includeIf` may give these only to the source. Its own file may be an agent's work.
+        settings = [
+            setting
+            for setting in self._source.settings
+            if setting.scope in ("global", "command") and _LOGIN_SETTING.fullmatch(setting.key)
+        ]
+        if match := _URL_LOGIN.match(login):  # as a URL, it would be in the arguments of a child
+            scheme, user, password, host = match.groups()
+            variables |= {"URL_USER": _decode(user), "URL_PASSWORD": _decode(password)}
+            key = f"credential.{scheme}{host}"
+            if password:  # other helpers would store it
+                settings.append(Setting(f"{key}.helper", ""))
+            settings.append(Setting(f"{key}.username", _decode(user)))
+            settings.append(Setting(f"{key}.helper", _HELPER))
+        variables |= format_variables(settings, environment)
+        command = ("git", "-C", str(self._directory), "--git-dir=.git", *NO_HOOKS, *arguments)
+        return await self._git.run(*command, variables=variables)
+
+    async def fetch_branch(self, remote: str, branch: str, push_url: str = "") -> str:
+        """Update REMOTE/BRANCH and return its commit, or nothing if the remote has no such branch.
+
+        Raises `FetchError`.
+        """
+        address = push_url or remote
+        ref = f"refs/remotes/{remote}/{branch}"
+        arguments = (*FETCH, "--", address, f"+refs/heads/{branch}:{ref}")
+        login = self._find_url(remote, "pushurl" if push_url else "url")
+        attempts: list[Callable[[], Awaitable[object]]] = []
+        if not await self._is_agents_remote(address):
+            attempts.append(lambda: self.run(*arguments, login=login))
+        if self._git.is_sandboxed:
+            attempts.append(lambda: self._fetch_confined(arguments, ref))
+        cause = ""
+        for attempt in attempts:
+            try:
+                async with asyncio.timeout(FETCH_TIMEOUT_S / len(attempts)):
+                    await attempt()
+                crashpoint(crashpoints.FETCHED)
+                return await self.run("rev-parse", "--verify", f"{ref}^{{commit}}")
+            except TimeoutError:
+                self.remove_locks()
+                cause = _TIMED_OUT
+            except (CommandError, OSError) as error:
+                if _NO_BRANCH in str(error):
+                    return ""
+                cause = _find_cause(str(error)) or cause
+        raise FetchError(cause or "the remote is unreachable or unreadable")
+
+    def remove_locks(self) -> None:
+        """Remove what a killed git has left."""
+        for pattern in ("*.lock", "refs/**/*.lock", "objects/pack/tmp_*"):
+            for file in (self._directory / ".git").glob(pattern):
+                file.unlink()
+
+    def _find_url(self, remote: str, kind: str) -> str:
+        key = f"remote.{remote}.{kind}"
+        return next((setting.value for setting in self._source.settings if setting.key == key), "")
+
+    async def _is_agents_remote(self, address: str) -> bool:
+        """A repository that the agent can write could lead git to files that are hidden from it."""
+        if not self._git.is_sandboxed:
+            return False
+        url = await self.run("ls-remote", "--get-url", "--", address)
+        if url.startswith("file://"):
+            url = "/" + _decode(url).removeprefix("file://").partition("/")[2]
+        elif re.match("[^/]*:", url):  # another scheme, or `host:path`
+            return False
+        path = self._directory / re.sub(r"\A~[^/]*", lambda _: self._git.environment["HOME"], url)
+        return any(self._git.is_changeable(f"{path}{end}") for end in ("/.git", ".git"))
+
+    async def _fetch_confined(self, arguments: tuple[str, ...], ref: str) -> None:
+        """Fetch in the agent's sandbox, and import the new objects as a bundle."""
+        scratch = self._directory.with_name(f"{self._directory.name}-fetch")
+        bundle = scratch / "bundle"
+
+        async def run_confined(*words: str) -> str:
+            return await self._git.run_in(
+                scratch, *words, readable=[self._directory], connects=True
+            )
+
+        try:
+            self._create_scratch(scratch / ".git")
+            await run_confined(*arguments)
+            commit = await run_confined("rev-parse", "--verify", ref)
+            new = (ref, "--not", "--alternate-refs")
+            if await run_confined("rev-list", "-1", *new):
+                await run_confined("bundle", "create", "--quiet", str(bundle), *new)
+                if not stat.S_ISREG(bundle.lstat().st_mode):
+                    raise CommandError("the bundle is not a regular file")
+                await self.run("bundle", "unbundle", str(bundle))
+            await self.run("update-ref", "--", ref, commit)
+        finally:
+            with contextlib.suppress(CommandError):  # the next clone tries again
+                await self._git.run("rm", "-rf", "--", str(scratch))
+
+    def _create_scratch(self, scratch: Path) -> None:
+        """Create a repository without refs that borrows the clone's settings and objects."""
+        own = self._directory / ".git"
+        scratch.parent.mkdir()
+        for name in ("refs", "objects/info"):
+            (scratch / name).mkdir(parents=True)
+        for name in ("HEAD", "config", "shallow"):
+            with contextlib.suppress(FileNotFoundError):
+                shutil.copyfile(own / name, scratch / name)
+        (scratch / "objects/info/alternates").write_bytes(os.fsencode(own / "objects"))
+
+
+def _decode(text: str) -> str:
+    return re.sub(r"[\0\r\n]", "", unquote(text))
+
+
+def _find_cause(output: str) -> str:
+    return next((cause for pattern, cause in _CAUSES.items() if re.search(pattern, output)), "")

@@ -1,0 +1,73 @@
+"""The records of a lineage: the conversations that replace each other through `!new`.
+
+Its clones are named after its first conversation, so a hand-over changes no path. Build tools and
+linked worktrees store absolute paths. One conversation at a time holds each clone.
+"""
+
+from typing import Any, NamedTuple
+
+from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.protocol.names import session_id
+from corral.runner.storage.directories import Channel
+
+PROJECT_RECORD = "project"
+_FIRST_RECORD = "lineage"  # of a successor
+_LATEST_RECORD = "latest"  # of the first conversation, like each holding
+
+
+class Holding(NamedTuple):
+    """`news` is the work that the holder inherited, until its agent has been told."""
+
+    holder: str
+    branch: str
+    news: str = ""
+
+
+def find_first_session(agent: str, channel: Channel, request: PrepareRequest) -> str:
+    """Return the session that began the channel's lineage, or nothing if it began with this one."""
+    if channel.has_record(_FIRST_RECORD) or channel.has_record(PROJECT_RECORD):
+        return _read_first(channel)  # a session's directory never changes
+    named = request.origin.lineage
+    if not named:
+        return ""
+    session = session_id(agent, request.source, named.encode())
+    # A producer may know only the later part of a lineage.
+    return _read_first(Channel(channel.directory.parent, session)) or session
+
+
+class Lineage:
+    """One conversation's view of its lineage. Methods that write raise `OSError`."""
+
+    def __init__(self, channel: Channel, first_session: str) -> None:
+        self._channel = channel
+        self._first_session = first_session
+        self._first = Channel(channel.directory.parent, first_session) if first_session else channel
+        self.id = self._first.directory.name
+
+    def join(self, project_record: dict[str, Any]) -> None:
+        """Store that the conversation belongs to the lineage, and where it works now."""
+        if self._first_session:
+            self._channel.write_record(_FIRST_RECORD, {"session": self._first_session}, flush=True)
+            self._first.write_record(_LATEST_RECORD, project_record, flush=True)
+
+    def read_latest_project(self) -> dict[str, Any]:
+        return self._first.read_record(_LATEST_RECORD) or self._first.read_record(PROJECT_RECORD)
+
+    def read_holding(self, project: str) -> Holding:
+        """Without a record, the first conversation holds the clone."""
+        match self._first.read_record(f"holding-{project}"):
+            case {"holder": str(holder), "branch": str(branch), "news": str(news)}:
+                return Holding(holder, branch, news)
+        return Holding(self.id, name_branch(self._first))
+
+    def write_holding(self, project: str, holding: Holding) -> None:
+        self._channel.create()  # and its parent
+        self._first.write_record(f"holding-{project}", holding._asdict(), flush=True)
+
+
+def name_branch(channel: Channel) -> str:
+    return f"corral/{channel.directory.name[:8]}"
+
+
+def _read_first(channel: Channel) -> str:
+    return str(channel.read_record(_FIRST_RECORD).get("session", ""))

@@ -1,0 +1,103 @@
+"""Read the files that an agent links in its reply, if they are inside its workspace."""
+
+import mimetypes
+import os
+import stat
+from pathlib import Path
+from urllib.parse import unquote
+
+from corral.core.wire.attachments import Attachment, AttachmentError
+from corral.runner.projects.provenance import Provenance
+
+INSTRUCTIONS = (
+    "Note from the chat client: the user cannot open your files. To send one, link it in your "
+    "final reply, like [report.pdf](out/report.pdf), and it is attached. It must be inside your "
+    "working directory, and you must have read, written or copied it in this conversation. Do not "
+    "link files that you only mention."
+)
+
+
+class Workspace:
+    """`root` has no symbolic links. `channels` holds other conversations, and may be inside it."""
+
+    def __init__(self, root: Path, channels: Path, provenance: Provenance | None = None) -> None:
+        self._root = root
+        self._channels = channels
+        self._provenance = provenance
+        self.hidden: list[Path] = []  # by the agent's sandbox
+        self.copied: list[Path] = []  # the project's ignored files, relative to the root
+
+    def note_success(self, kind: object, paths: list[str]) -> None:
+        """Note the files of a completed call. A command's locations prove nothing."""
+        if self._provenance is not None and kind in ("read", "edit", "move"):
+            self._provenance.add_files(paths)
+
+    def note_failure(self, kind: object, paths: list[str]) -> None:
+        if self._provenance is not None and kind == "read":
+            self._provenance.add_unreadable(paths)
+
+    def read(self, link: str, max_bytes: int, *, for_diff: bool = False) -> Attachment | None:
+        """Return the linked file, or None if the link names none. Raises `AttachmentError`."""
+        try:
+            path = self._root / link
+            if not os.path.lexists(path):
+                path = self._root / unquote(link)
+            # Check before opening, so that an error does not reveal what exists outside.
+            self.check_path(Path(os.path.realpath(path)))
+            # O_PATH opens nothing, and the kernel then names the file that we really hold.
+            handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
+        except PermissionError as error:
+            raise AttachmentError("it is not readable") from error
+        except AttachmentError:
+            raise
+        except (OSError, ValueError):
+            return None
+        try:
+            held = Path(f"/proc/self/fd/{handle}")
+            return self._read_open(held, path.name, max_bytes, for_diff=for_diff)
+        except OSError as error:
+            raise AttachmentError("it is not readable") from error
+        finally:
+            os.close(handle)
+
+    def _read_open(
+        self, handle: Path, name: str, max_bytes: int, *, for_diff: bool
+    ) -> Attachment | None:
+        self.check_path(handle.readlink())
+        status = handle.stat()
+        if stat.S_ISDIR(status.st_mode):
+            return None
+        if not stat.S_ISREG(status.st_mode) or status.st_nlink > 1:
+            raise AttachmentError("it is a special file or has a hard link")
+        with handle.open("rb") as file:
+            body = file.read(max_bytes + 1) if status.st_size <= max_bytes else None
+        if body is None or len(body) > max_bytes:
+            raise AttachmentError("it is too large")
+        if self._provenance is not None:
+            version = handle.stat().st_ctime_ns  # after the read, so that it covers these bytes
+            real = handle.readlink()
+            objection = self._provenance.find_objection(real, version)
+            if objection and not (for_diff and self._provenance.is_in_diff(real, version)):
+                raise AttachmentError(objection)
+        media_type, compression = mimetypes.guess_type(name)
+        if media_type is None or compression:
+            media_type = "application/octet-stream"
+        return Attachment("base64", body, os.fsencode(name).decode(errors="replace"), media_type)
+
+    def check_deletion(self, real: Path) -> None:
+        """Raise `AttachmentError` unless the conversation has deleted that file."""
+        if self._provenance and not self._provenance.has_deleted(real):
+            raise AttachmentError("the agent is not known to have deleted it in this conversation")
+
+    def check_path(self, real: Path) -> None:
+        """Raise `AttachmentError` if no file with this path is ever sent."""
+        is_own = self._channels in self._root.parents  # a channel's directory, or a checkout
+        is_foreign = real.is_relative_to(self._channels) and not is_own
+        is_hidden = any(real.is_relative_to(hidden) for hidden in self.hidden)
+        if is_foreign or is_hidden or not real.is_relative_to(self._root):
+            raise AttachmentError("it is outside the agent's workspace")
+        if real.relative_to(self._root) in self.copied:
+            raise AttachmentError("copies of the project's ignored files are never sent")
+        # Agents' own rules protect .env, .git and logins, and a link would get around them.
+        if any(part.startswith(".") for part in real.relative_to(self._root).parts):
+            raise AttachmentError("hidden files are never sent")

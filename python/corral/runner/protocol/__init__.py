@@ -1,0 +1,1 @@
+"""What the daemon and the runner share: frames, messages, plans and names."""

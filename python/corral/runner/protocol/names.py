@@ -1,0 +1,19 @@
+"""The names of agents, sources, projects and sessions."""
+
+import re
+
+from corral.core.ids import hex_id
+
+NAME_PART = r"[a-z][a-z0-9-]{0,30}"
+NAME_PATTERN = f"^{NAME_PART}$"
+DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
+
+
+def is_name(text: str) -> bool:
+    """Whether `text` is a valid agent or source name. Names appear in ACLs, users and paths."""
+    return re.fullmatch(NAME_PART, text) is not None
+
+
+def session_id(agent: str, source: str, channel: bytes) -> str:
+    """Stable per source and channel, so that an agent can reopen its session."""
+    return hex_id("cowboy/session/1", agent, source, channel)

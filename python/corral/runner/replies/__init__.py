@@ -1,0 +1,1 @@
+"""Turn an agent's output into a result that is safe to show."""

@@ -1,0 +1,478 @@
+"""One turn of an ACP agent.
+
+A permission request or a form ends the turn with an `input_required` reply while the agent waits.
+The answer arrives as a new turn, which takes over the same prompt. Questions and answers are
+therefore as durable as any other message.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import PurePath
+from typing import NamedTuple
+
+from corral.core import logs
+from corral.core.clock import mono_s, wall_ms
+from corral.core.crashpoints import crashpoint
+from corral.core.wire import leftovers
+from corral.core.wire.decisions import FORM_SUFFIX
+from corral.core.wire.status_facts import StatusFacts
+from corral.runner import crashpoints
+from corral.runner.acp.connection import Connection
+from corral.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
+from corral.runner.acp.errors import explain_missing_program
+from corral.runner.acp.output import retry_notes
+from corral.runner.acp.pool import Pool
+from corral.runner.acp.questions import open_questions
+from corral.runner.acp.questions.approvals import Permission
+from corral.runner.acp.questions.forms import Form
+from corral.runner.acp.questions.open_questions import Question
+from corral.runner.protocol.messages import (
+    REPLY_OUTCOMES,
+    PrepareRequest,
+    Progress,
+    RunOutcome,
+    RunPhase,
+    RunResult,
+)
+from corral.runner.replies.outcome import (
+    AgentError,
+    Cause,
+    add_diagnostics,
+    notice,
+    with_attachments,
+)
+from corral.runner.runs.base_run import BaseRun
+from corral.runner.supervision.agent_process import MESSAGE_MAX_BYTES
+from corral.runner.tasks import report_errors
+
+ASYNC_FORM_DELAY_S = 10.0  # for the prompt to end, so that its reply comes before the question
+PROGRESS_INTERVAL_S = 1.0
+PROGRESS_SLOWDOWN = 1.06  # per report
+PROGRESS_INTERVAL_MAX_S = 15.0
+PROGRESS_REPORTS_MAX = 6000  # enough for a day
+WITHDRAWAL_REPEAT_MAX_S = open_questions.WITHDRAWAL_REPEAT_MAX_S
+
+COMPACTED = "The agent compacted the conversation."
+NO_REPLY = "The agent ended without a reply."
+EMPTY_RESPONSE = "its model returned nothing; retry, or choose another model with !model"
+_STOP_NOTES = {
+    "max_tokens": "The agent stopped at the model's output limit. "
+    "Ask it to continue, or to work in smaller parts.",
+    "max_turn_requests": "The agent stopped at its limit of model requests.",
+    "refusal": "The agent refused to continue.",
+    "cancelled": "The agent stopped before it finished.",
+}
+_KEEP_TEXT = (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO, RunOutcome.TIMEOUT)
+
+_log = logs.get("cowboy.runner")
+
+
+class _Report(NamedTuple):
+    """What a progress report shows."""
+
+    text: bytes = b""
+    activity: bytes = b""
+    facts: bytes = b""
+
+
+class AcpRun(BaseRun):
+    """A cancel or a timeout ends the request's commands, and the agent stays if it confirms.
+
+    After a failure the agent is gone when the run finishes, unless it has commands running.
+    """
+
+    def __init__(
+        self,
+        pool: Pool,
+        request: PrepareRequest,
+        on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None],
+    ) -> None:
+        super().__init__(on_over)
+        self._pool = pool
+        self._plan = pool.plan
+        self._request = request
+        self._on_progress = on_progress
+        self._conversation = pool.claim(request)
+        # The pool gives no conversation to an answer whose question has been closed.
+        self._is_answer = self._conversation is None or self._conversation.question is not None
+        self._task: asyncio.Task[None] | None = None
+        if self._conversation is not None:
+            if not self._is_answer:
+                self._conversation.work.clear(erase=True)
+            self._conversation.work.assign(pool.work, request.turn)
+
+    @property
+    def is_answer(self) -> bool:
+        """Whether the turn is meant for a question, and is no prompt."""
+        return self._is_answer
+
+    def replace_prompt(self, prompt: bytes) -> None:
+        """Call before `go`."""
+        self._request = replace(self._request, prompt=prompt)
+
+    def go(self) -> None:
+        self.phase = RunPhase.RUNNING
+        if self._conversation is None:
+            approval = (self._request.approval or b"").decode(errors="replace")
+            reason = self._pool.unanswered.collect(approval)
+            if reason:
+                self._pool.work.move(approval.removesuffix(FORM_SUFFIX), self._request.turn)
+            work = self._pool.work.read(self._request.turn)
+            self._finish(replace(notice(RunOutcome.APPROVAL_EXPIRED, reason), work=work))
+        else:
+            self._task = report_errors(asyncio.create_task(self._run(self._conversation)))
+
+    def end(self, cause: Cause, note: str) -> None:
+        if self.ending:
+            return
+        self._cause = cause
+        self._note = note
+        if self._conversation is not None:
+            self._conversation.changed.set()
+        if self.phase is RunPhase.PREPARED:
+            if self._conversation is not None and self._is_answer:
+                self._pool.retire(self._conversation)
+            self._finish(notice(RunOutcome.KILLED, note, went=False))
+
+    def _finish(self, result: RunResult | None) -> None:
+        if self._conversation is not None:
+            if self.phase is RunPhase.RUNNING:
+                self._conversation.late.follow(self._request)
+            self._pool.release(self._conversation)
+        super()._finish(result)
+
+    async def _run(self, conversation: Conversation) -> None:
+        exceeded = self._pool.limits.watch()
+        if process := conversation.agent_process:  # a warm process has earlier turns' output
+            process.stderr_bytes = 0
+            process.stdout.tail = b""
+        result = await self._begin(conversation)
+        if result is None:
+            result = await self._follow(conversation)
+
+        was_settled = conversation.work.is_settled
+        conversation.work.drop_mark()
+        warning = await self._settle_processes(conversation, result)
+        is_shut_down = self._cause is Cause.STOP and result.outcome == RunOutcome.KILLED
+        if is_shut_down and self._pool.is_restarting and was_settled:
+            conversation.work.leave_mark()
+        if missing := _find_missing_program(conversation.connection, result):
+            result = notice(RunOutcome.START_FAILED, missing)
+        elif result.outcome == RunOutcome.EXIT_NONZERO:
+            result = self._explain_exit(conversation.connection)
+        stdout, stderr = self._collect_output(conversation)
+        result = self._complete_result(conversation, result)
+        work = leftovers.join(warning, result.work.decode())
+        result = replace(result, work=work.encode())
+        self._finish(add_diagnostics(result, stdout, stderr, exceeded))
+
+    def _collect_output(self, conversation: Conversation) -> tuple[bytes, bytes]:
+        """Return the ends of the agent's stdout and stderr, for the operator."""
+        stdout = stderr = b""
+        if process := conversation.agent_process:
+            stdout = process.stdout.tail
+            stderr = process.stderr_tail
+            self.stderr_bytes = process.stderr_bytes
+        if isinstance(conversation.prompt_result, AgentError):
+            stderr += conversation.prompt_result.diagnosis.encode(errors="replace")
+        return stdout, stderr
+
+    def _complete_result(self, conversation: Conversation, result: RunResult) -> RunResult:
+        """Add the cost, and what a failed turn has written and done."""
+        prompt = conversation.current
+        if result.outcome in _KEEP_TEXT and prompt.transcript.has_answer:
+            notes, text = prompt.transcript.split_notes()
+            result = replace(result, heard=notes, reply=text)
+        if conversation.is_payer(self._request):
+            result = replace(result, cost_micros=conversation.take_cost_micros())
+        result = self._add_retry_facts(conversation, result)
+        if result.safe_stop_ms:
+            notes = result.heard or prompt.transcript.split_notes()[0]
+            retry_notes.store_notes(
+                conversation.workplace.channel, notes, prompt.transcript.settings_reply
+            )
+        result = replace(result, work=self._settle_work(conversation, result))
+        is_early = prompt.has_failed_before_work and not (self._is_answer or result.work)
+        if result.outcome == RunOutcome.AGENT_ERROR and is_early:
+            result = replace(result, nothing_ran=True)
+        return result
+
+    async def _settle_processes(self, conversation: Conversation, result: RunResult) -> str:
+        """Stop what must not outlive the turn. Return what its notice says about the rest."""
+        if result.outcome in REPLY_OUTCOMES or result.detail == EMPTY_RESPONSE:
+            return ""
+        is_cancelled = result.outcome == RunOutcome.KILLED and self._cause is Cause.KILL
+        if is_cancelled or result.outcome == RunOutcome.TIMEOUT:
+            if not await conversation.cancel():
+                await self._pool.stop(conversation)
+            return conversation.describe_leftovers()
+        if result.outcome == RunOutcome.AGENT_ERROR and conversation.stays_after_error():
+            return leftovers.KEPT
+        account = conversation.account
+        if result.outcome == RunOutcome.AGENT_ERROR and not (
+            account.has_own_calls or account.has_work()
+        ):
+            conversation.expect_stop()  # a turn of its own may have begun, but has done nothing
+        await self._pool.stop(conversation)
+        return ""
+
+    def _add_retry_facts(self, conversation: Conversation, result: RunResult) -> RunResult:
+        """Only a kill needs proof. After an error, the agent is alive and knows what still runs."""
+        if result.outcome not in (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO):
+            return result
+        may_retry = self._plan.auto_continue and not self.ending
+        result = replace(result, made_progress=conversation.work.has_progress)
+        if result.outcome == RunOutcome.AGENT_ERROR:
+            return conversation.connection.signs.complete_failure(result, may_retry=may_retry)
+        if may_retry and conversation.work.is_settled:
+            return replace(result, safe_stop_ms=wall_ms())
+        return result
+
+    def _settle_work(self, conversation: Conversation, result: RunResult) -> bytes:
+        """Return the list of tool calls for a notice. After a question, the list goes on."""
+        work = conversation.work
+        if conversation.question is not None:
+            work.assign(self._pool.work, conversation.question.id)
+            work.commit()
+            return b""
+        listed = b"" if result.outcome in REPLY_OUTCOMES else work.commit()
+        work.clear()
+        return listed
+
+    async def _begin(self, conversation: Conversation) -> RunResult | None:
+        """Send the prompt or apply the answer. Returns a result if the turn ends here."""
+        if self.ending:
+            return notice(RunOutcome.KILLED, self._note)
+        if not self._is_answer:
+            conversation.prompt(self._request, self._pool.wait_for_closing)
+            notes = retry_notes.take_notes(conversation.workplace.channel)
+            if self._request.origin.start_by_ms:
+                conversation.prompt_transcript.carry_notes(notes)
+            return None
+        question = conversation.question
+        if question is None or mono_s() >= question.expires_at_s or conversation.has_exited:
+            return notice(RunOutcome.APPROVAL_EXPIRED)
+        return await self._apply_answer(conversation, question)
+
+    async def _apply_answer(
+        self, conversation: Conversation, question: Question
+    ) -> RunResult | None:
+        """Give the answer to the agent, or show the question again if it is no valid answer."""
+        request = self._request
+        pending = question.permission
+        if request.sender != question.asker:
+            return self._show(question, "Only the person who made the request can answer.\n\n")
+        if pending.allowed.done():  # the agent no longer waits for an answer
+            conversation.question = None
+            return _build_reply(open_questions.WITHDRAWN) if question.late else None
+        if request.approval is None:
+            return self._show(question, "Please answer by replying to this question.\n\n")
+        conversation.current.mark_read(question)
+        if problem := open_questions.apply_answer(pending, request, self._pool.agent):
+            return self._show(question, f"{problem}\n\n")
+
+        conversation.question = None
+        crashpoint(crashpoints.DECIDED)  # the agent gets the response in a later step of the loop
+        if pending.allowed.done():
+            _log.info("approval_decided", approval=question.id, allowed=pending.allowed.result())
+        if open_questions.is_async(pending):
+            return await self._continue_async_form(conversation, pending, late=question.late)
+        if question.late:
+            return await self._confirm_late_answer(conversation, pending)
+        if isinstance(pending, Permission) and pending.has_advice:
+            await conversation.redirect(request)
+        return None
+
+    async def _continue_async_form(
+        self, conversation: Conversation, form: Form, *, late: bool
+    ) -> RunResult | None:
+        """Ask the next field or send the answers. What the agent does with them is the reply."""
+        if not form.allowed.done():
+            return self._ask(conversation, form, late=late)
+        if form.allowed.result():
+            room = self._pool.wait_for_closing
+            await conversation.send_answers(form, self._request, room, late=late)
+        elif late:
+            return _build_reply(open_questions.SKIPPED)
+        elif not conversation.current.is_running:
+            conversation.prompt_transcript.note(open_questions.SKIPPED)
+        return None
+
+    async def _confirm_late_answer(
+        self, conversation: Conversation, pending: Permission | Form
+    ) -> RunResult | None:
+        """No prompt will end, so reply at once. What the agent does next is late output again."""
+        if not pending.allowed.done():
+            return self._ask(conversation, pending, late=True)  # the form's next field
+        if isinstance(pending, Form):
+            return _build_reply("The agent has your answer.")
+        if not pending.has_advice:
+            return _build_reply("Approved." if pending.allowed.result() else "Denied.")
+        await asyncio.sleep(DENIAL_SETTLE_S)
+        conversation.prompt(self._request, self._pool.wait_for_closing)
+        return None
+
+    async def _follow(self, conversation: Conversation) -> RunResult:
+        """Wait until the prompt ends, needs permission, or must be stopped."""
+        questions = conversation.questions
+        reporter = report_errors(asyncio.create_task(self._report_progress(conversation)))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._plan.turn_timeout_s):
+                await self._wait_for_attention(conversation, conversation.find_open_request)
+                # This returns at once, unless the only open requests are async forms.
+                async with asyncio.timeout(ASYNC_FORM_DELAY_S):
+                    await self._wait_for_attention(conversation, lambda: questions.blocks_agent)
+        reporter.cancel()
+        conversation.secrets.reload()
+        if conversation.has_exited:
+            await self._pool.stop(conversation)  # its last response may still be in the pipe
+        if conversation.prompt_result == "end_turn" and (forms := questions.list_async()):
+            if not self.ending:
+                return self._ask(conversation, forms[0])
+            questions.cancel_pending()
+        return self._choose_result(conversation)
+
+    def _choose_result(self, conversation: Conversation) -> RunResult:
+        """Several things may have ended the wait at once. A finished reply counts first."""
+        ended_with = conversation.prompt_result
+        if isinstance(ended_with, str):
+            return self._reply(conversation)
+        if self.ending:
+            return notice(RunOutcome.KILLED, self._note)
+        if isinstance(ended_with, AgentError):
+            return notice(ended_with.outcome, ended_with.detail)
+        if conversation.has_exited:
+            return notice(RunOutcome.EXIT_NONZERO)
+        if permission := conversation.find_open_request():
+            return self._ask(conversation, permission)
+        return notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
+
+    async def _wait_for_attention(
+        self, conversation: Conversation, has_question: Callable[[], object]
+    ) -> None:
+        while True:
+            has_ended = conversation.prompt_result is not None or conversation.has_exited
+            if self.ending or has_ended or has_question():
+                return
+            conversation.changed.clear()
+            await conversation.changed.wait()
+
+    async def _report_progress(self, conversation: Conversation) -> None:
+        """An unchanged report means that the agent is active, as when it thinks."""
+        report_count = 0
+        previous = _Report()
+        updates_reported = conversation.update_count
+        started_s = reported_s = mono_s()
+        while self._plan.progress and report_count < PROGRESS_REPORTS_MAX:
+            delay_s = PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**report_count
+            await asyncio.sleep(min(delay_s, PROGRESS_INTERVAL_MAX_S))
+            if conversation.ends_in_error_text():
+                continue  # only the operator may see an error's own text
+            report = _build_report(conversation, elapsed_s=mono_s() - started_s)
+            is_due = mono_s() - reported_s >= PROGRESS_INTERVAL_MAX_S
+            is_active = conversation.update_count != updates_reported
+            if report != previous or (is_due and is_active):
+                report_count += 1
+                previous = report
+                updates_reported = conversation.update_count
+                reported_s = mono_s()
+                self._send_report(report)
+
+    def _send_report(self, report: _Report) -> None:
+        progress = Progress(
+            turn=self._request.turn,
+            attempt=self._request.attempt,
+            text=report.text,
+            activity=report.activity,
+            facts=report.facts,
+        )
+        self._on_progress(progress)
+
+    def _ask(
+        self, conversation: Conversation, permission: Permission | Form, *, late: bool = False
+    ) -> RunResult:
+        question = conversation.open_question(
+            permission, self._request.turn, self._on_progress, late=late
+        )
+        crashpoint(crashpoints.ASKED)
+        return self._show(question)
+
+    def _show(self, question: Question, preface: str = "") -> RunResult:
+        question.turn = self._request.turn
+        return open_questions.show_question(self._plan, question, preface)
+
+    def _reply(self, conversation: Conversation) -> RunResult:
+        prompt = conversation.current
+        transcript = prompt.transcript
+        rules = self._plan.output
+        has_text = transcript.has_answer and bool(transcript.text.strip())
+        has_failed = prompt.result == "refusal"
+        compaction = transcript.compaction.get("status")
+        if prompt.denied and (prompt.result == "cancelled" or not has_text):
+            transcript.note("Permission was denied, and the agent stopped.")
+        elif note := _STOP_NOTES.get(str(prompt.result)):
+            transcript.note(note)
+        elif compaction == "failed" and not has_text:
+            transcript.note_failed_compaction()
+            has_failed = True
+        elif compaction == "completed" and not has_text:
+            transcript.add_paragraph(COMPACTED)
+        conversation.attach_schedule_requests()
+        if self._has_returned_nothing(conversation):
+            notes, _ = transcript.split_notes()
+            failure = notice(RunOutcome.AGENT_ERROR, EMPTY_RESPONSE)
+            return replace(failure, heard=notes, nothing_ran=True)
+        text, files = transcript.build_reply()
+        if not (text.strip() or files):  # a clean stop does not show that anything was done
+            text = NO_REPLY.encode()[: rules.reply_max_bytes]
+        outcome = RunOutcome.FAILED if has_failed else RunOutcome.COMPLETED
+        return with_attachments(rules, RunResult(outcome, text, "", went=True), files)
+
+    def _has_returned_nothing(self, conversation: Conversation) -> bool:
+        """Whether the model owed a reply, and has neither written nor done anything."""
+        prompt = conversation.current
+        if self._is_answer or prompt.result != "end_turn" or not prompt.expects_reply:
+            return False
+        return not (prompt.transcript.has_output or prompt.transcript.may_be_quiet)
+
+    def _explain_exit(self, connection: Connection) -> RunResult:
+        end = connection.exit
+        if end.start_error is not None:
+            program = PurePath(self._plan.command[0]).name
+            return notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
+        if connection.has_outlived_program:
+            return notice(RunOutcome.EXIT_NONZERO, "its program was killed, or has crashed")
+        process = connection.process
+        if process is not None and process.stdout.overflowed:
+            detail = f"an ACP message of more than {MESSAGE_MAX_BYTES} bytes"
+            return notice(RunOutcome.OUTPUT_INVALID, detail)
+        if end.exit_status == 0:
+            return notice(RunOutcome.OUTPUT_INVALID, "it exited without an ACP response")
+        how = f"signal {end.signal}" if end.signal else f"exit status {end.exit_status}"
+        return notice(RunOutcome.EXIT_NONZERO, how)
+
+
+def _find_missing_program(connection: Connection, result: RunResult) -> str:
+    """An adapter may name the program only on stderr, and then exit or return another error."""
+    has_failed = result.outcome in (RunOutcome.EXIT_NONZERO, RunOutcome.START_FAILED)
+    has_initialised = bool(connection.hello)
+    if not has_failed or has_initialised or connection.process is None:
+        return ""
+    return explain_missing_program(connection.process.stderr_tail.decode(errors="replace"))
+
+
+def _build_report(conversation: Conversation, *, elapsed_s: float) -> _Report:
+    conversation.secrets.reload()
+    transcript = conversation.prompt_transcript
+    text, activity = transcript.progress()
+    if not activity and elapsed_s >= PROGRESS_INTERVAL_MAX_S:  # most calls end between reports
+        activity = conversation.work.latest.encode()
+    facts_json = StatusFacts(todo=transcript.todo).encode()
+    return _Report(text, activity, facts_json.encode())
+
+
+def _build_reply(text: str) -> RunResult:
+    return RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True)

@@ -1,0 +1,67 @@
+"""The state that every kind of run has."""
+
+import asyncio
+from collections.abc import Callable
+
+from corral.runner.protocol.messages import RunIdentity, RunOutcome, RunPhase, RunResult
+from corral.runner.replies.outcome import Cause
+from corral.runner.tasks import report_errors
+
+
+class BaseRun:
+    """``on_over`` is called once, when the run has finished and its result is set."""
+
+    def __init__(self, on_over: Callable[[], None]) -> None:
+        self.identity = RunIdentity(0, 0, "none")
+        self.phase = RunPhase.PREPARED
+        self.result: RunResult | None = None
+        self.stderr_bytes = 0
+        self._on_over = on_over
+        self._cause: Cause | None = None
+        self._note = ""
+
+    @property
+    def ending(self) -> bool:
+        return self._cause is not None
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the runner's shutdown ended the run, leaving its outcome unknown."""
+        own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
+        return self._cause is Cause.STOP and not own_end
+
+    def prepare_input(self, on_ready: Callable[[], None]) -> None:
+        """Do the work that precedes `go`. `on_ready` is called if the run should then go."""
+        on_ready()
+
+    def _finish(self, result: RunResult | None) -> None:
+        self.result = result
+        self.phase = RunPhase.FINISHED
+        self._on_over()
+
+
+class TaskRun(BaseRun):
+    """A run that is one task in the runner. `_conclude` must finish it, even if it never went."""
+
+    _task: asyncio.Task[None] | None = None
+
+    def go(self) -> None:
+        self.phase = RunPhase.RUNNING
+        self._task = report_errors(asyncio.create_task(self._run()))
+        self._task.add_done_callback(lambda _: self._conclude())
+
+    def end(self, cause: Cause, note: str) -> None:
+        if self.ending:
+            return
+        self._cause = cause
+        self._note = note
+        if self._task is None:
+            self._conclude()
+        else:
+            self._task.cancel()
+
+    async def _run(self) -> None:
+        raise NotImplementedError
+
+    def _conclude(self) -> None:
+        raise NotImplementedError

@@ -1,0 +1,74 @@
+"""A turn that lists the background work of some conversations, or ends it."""
+
+import asyncio
+import math
+from collections.abc import Callable
+
+from corral.core.clock import wall_ms
+from corral.core.crashpoints import crashpoint, register
+from corral.core.wire import work
+from corral.core.wire.work import Action, Entry, Fate, Query
+from corral.runner.acp.conversation import Conversation
+from corral.runner.acp.pool import Pool
+from corral.runner.acp.work.items import Item
+from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
+from corral.runner.replies.outcome import notice
+from corral.runner.runs.base_run import TaskRun
+
+STOPPED = register("work.query.stopped", "background work is ended; no result is held")
+
+
+class WorkRun(TaskRun):
+    """It claims no conversation, and starts no process."""
+
+    def __init__(
+        self, pool: Pool, request: PrepareRequest, query: Query, on_over: Callable[[], None]
+    ) -> None:
+        super().__init__(on_over)
+        self._pool = pool
+        self._request = request
+        self._query = query
+        self._report: list[Entry] | None = None
+
+    async def _run(self) -> None:
+        names = [name.encode() for name in self._request.origin.conversations]
+        reports = [
+            self._handle(conversation, names.index(conversation.channel_name))
+            for conversation in self._pool.list_open()
+            if conversation.channel_name in names
+        ]
+        # A cancelled run must not leave a stop half done.
+        entries = await asyncio.shield(asyncio.gather(*reports))
+        self._report = [entry for report in entries for entry in report]
+        if self._report and self._query.action is not Action.LIST:
+            crashpoint(STOPPED)
+
+    def _conclude(self) -> None:
+        if self._report is None:
+            self._finish(notice(RunOutcome.KILLED, self._note, went=self._task is not None))
+        else:
+            reply = work.encode_report(self._report).encode()
+            self._finish(RunResult(RunOutcome.COMPLETED, reply, "", went=True))
+
+    async def _handle(self, conversation: Conversation, index: int) -> list[Entry]:
+        conversation.account.scan(math.inf)
+        if self._query.action is Action.LIST:
+            fates = dict.fromkeys(conversation.account.items, Fate.RUNNING)
+        else:
+            chosen = [item for item in conversation.account.items if self._is_meant(item)]
+            fates = await self._pool.end_work(conversation, chosen) if chosen else {}
+        return [_describe(item, index, fate) for item, fate in fates.items()]
+
+    def _is_meant(self, item: Item) -> bool:
+        query = self._query
+        if item.origin.asked_ms > query.before_ms:
+            return False
+        if query.action is Action.STOP_LOOPS and item.kind not in work.LOOPS:
+            return False
+        return query.everyone or item.origin.sender == self._request.sender
+
+
+def _describe(item: Item, conversation: int, fate: Fate) -> Entry:
+    owner = (item.origin.sender or b"").decode(errors="replace")
+    age_s = max(wall_ms() - item.started_ms, 0) // 1000
+    return Entry(conversation, item.kind, item.text, owner, age_s, fate)

@@ -1,0 +1,543 @@
+"""Prepare the right kind of run for a request, and write its record."""
+
+import asyncio
+import secrets
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+from corral.core import logs
+from corral.core.chat.commands import DIFF, HANDOFF, TAKEBACK
+from corral.core.errors import CorralError
+from corral.core.system.mounts import is_usable_folder
+from corral.core.wire import attachments
+from corral.core.wire.steering import STEER_ID
+from corral.core.wire.work import decode_query
+from corral.runner.environment import Inheritance
+from corral.runner.network.plan import Egress
+from corral.runner.protocol.messages import (
+    CHANNEL_BUSY,
+    Clones,
+    PrepareRequest,
+    Progress,
+    RunnerEvent,
+)
+from corral.runner.protocol.plan import (
+    AcpPlan,
+    EchoPlan,
+    ExecPlan,
+    MetadataError,
+    OutputRules,
+    Plan,
+    TamqPlan,
+    agent_environment,
+    run_environment,
+)
+from corral.runner.replies.outcome import FOLDER_MISSING
+from corral.runner.replies.redaction import Secrets
+from corral.runner.runs.exec_run import EchoRun, ExecRun
+from corral.runner.runs.transcriber import Transcriber
+from corral.runner.runs.voice_run import VoiceRun
+from corral.runner.runs.wake import TamqRun
+from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
+from corral.runner.storage.directories import Channel, TurnFiles, remove_tree
+from corral.runner.supervision.cgroup import CgroupRoot
+from corral.runner.supervision.launcher import Launcher
+from corral.runner.supervision.store import RecordStore, RunRecord
+from corral.runner.tasks import report_errors
+from corral.runner.voice import audio, voice_texts
+
+# Only a runner with an ACP source loads the ACP client.
+if TYPE_CHECKING:
+    from corral.core.control_socket import Handler
+    from corral.runner.acp.pool import Pool
+    from corral.runner.acp.retention import Retention
+    from corral.runner.handoff.desk import Desk
+    from corral.runner.homes.registry import Homes
+    from corral.runner.runs.acp_run import AcpRun
+    from corral.runner.runs.kinds import Run
+
+RUNS_MAX = 1024
+FDS_PER_RUN = 6
+FDS_RESERVED = 64
+NO_HANDOFF = b"This agent has no hand-off. That needs Claude or Codex, started with `corral up`."
+_OWN_RUNS = (DIFF, HANDOFF, TAKEBACK)  # commands that need no warm agent
+
+_log = logs.get("cowboy.runner")
+
+
+def source_of(turn: str) -> str:
+    """Return the source in a turn id (`<agent>.<source>.…`), or an empty string."""
+    _, _, rest = turn.partition(".")
+    return rest.partition(".")[0]
+
+
+def _has_own_run(request: PrepareRequest) -> bool:
+    """Whether it is a command that needs no warm agent. An answer never is."""
+    return request.order.last_command in _OWN_RUNS and request.approval in (None, STEER_ID)
+
+
+def _reply_at_once(text: bytes, on_over: Callable[[], None]) -> EchoRun:
+    rules = OutputRules(envelope=False, reply_max_bytes=len(text))
+    return EchoRun(EchoPlan(rules), text, on_over)
+
+
+class RefusedError(Exception):
+    """The run was not prepared. The message is the reason sent to the daemon."""
+
+
+@dataclass(frozen=True, slots=True)
+class Started:
+    run: "Run"
+    record: RunRecord
+
+
+class Starter:
+    """``runs_max`` is the number of runs that the descriptor limit allows, up to ``RUNS_MAX``."""
+
+    def __init__(
+        self,
+        agent: str,
+        plans: Mapping[str, Plan],
+        store: RecordStore,
+        boot: str,
+        cgroup_root: CgroupRoot | None,
+        channels: Path | None = None,
+        inheritance: Inheritance | None = None,
+    ) -> None:
+        self._inheritance = inheritance or Inheritance()
+        self._agent = agent
+        self._plans = plans
+        self._store = store
+        self._channels = channels
+        self._warned_of_channels = False
+        self._launcher = Launcher(
+            store, boot, cgroup_root, self._inheritance.directory, self._inheritance.sandbox
+        )
+        spare_fds = self._launcher.nofile_hard - FDS_RESERVED
+        self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
+        self._retentions: dict[str, Retention] = {}  # of exec sources that have homes
+        self._sweepers: list[asyncio.Task[None]] = []
+        self._exec_runs: WeakValueDictionary[str, ExecRun] = WeakValueDictionary()  # by session
+        self._homes: Homes | None = None
+        self._open_homes()
+        self._pools = self._create_pools()
+        self._desks: dict[str, Desk] = {}  # by source
+        self._listing: asyncio.Task[None] | None = None
+        self._secrets: dict[str, Secrets] = {}  # by source
+        self._variables: dict[str, str] = {}  # from which they were collected
+        self._transcribers = {
+            source: Transcriber(
+                plan.voice, plan.environment, self._launcher, self._scratch(channels)
+            )
+            for source, plan in plans.items()
+            if isinstance(plan, ExecPlan | AcpPlan) and plan.voice.command and channels is not None
+        }
+        if channels is not None:
+            remove_tree(self._scratch(channels))  # left by a killed runner
+
+    def _open_homes(self) -> None:
+        sandbox = self._launcher.sandbox
+        if not (sandbox and sandbox.plan.homes and self._channels):
+            return
+        from corral.runner.acp.retention import Retention
+        from corral.runner.homes.registry import Homes
+
+        homes = Homes(self._agent, sandbox.plan.homes, self._launcher, sandbox)
+        self._homes = homes
+        self._launcher.homes = homes
+        for source, plan in self._plans.items():
+            if isinstance(plan, ExecPlan):
+                self._retentions[source] = Retention(
+                    self._agent, source, self._channels, self._has_run, self._has_run, homes
+                )
+
+    def _has_run(self, channel: Channel) -> bool:
+        run = self._exec_runs.get(channel.session)
+        return run is not None and run.result is None
+
+    def _create_pools(self) -> "dict[str, Pool]":
+        plans = {source: plan for source, plan in self._plans.items() if isinstance(plan, AcpPlan)}
+        if not plans or self._channels is None:
+            return {}
+        # Load the runs now too: an upgrade may replace their files before the first turn.
+        from corral.runner.acp.pool import Pool
+        from corral.runner.projects.provenance import Activity
+
+        activity = Activity()  # sources can share a directory
+        return {
+            source: Pool(self._agent, plan, self._channels, self._launcher, source, activity)
+            for source, plan in plans.items()
+        }
+
+    @property
+    def warm_leaders(self) -> set[int]:
+        """Pids of the ACP agents, which outlive their runs, and of the transcribers."""
+        owners: list[Pool | Desk | Transcriber] = [*self._pools.values(), *self._desks.values()]
+        owners += self._transcribers.values()
+        pids: set[int] = set()
+        for owner in owners:
+            pids.update(owner.leaders)
+        return pids
+
+    def open_desk(self, source: str) -> "dict[str, Handler]":
+        """Allow hand-offs for an ACP source, and return the handlers for the owner's commands."""
+        if source not in self._pools or self._channels is None:
+            return {}
+        from corral.runner.handoff.desk import Desk
+        from corral.runner.handoff.handlers import DeskHandlers
+
+        self._desks[source] = Desk(self._pools[source], source, self._channels, self._launcher)
+        return DeskHandlers(self._desks[source], self._inheritance.reload).table()
+
+    def withdraw_question(self, turn: str) -> None:
+        """Deny the permission request that was this turn's reply, if it is still open."""
+        if pool := self._pools.get(source_of(turn)):
+            pool.withdraw(turn)
+
+    def send_late_output(self, send: Callable[[RunnerEvent], None]) -> None:
+        """Start sending ACP agents' late output and expiring files. Close orphaned questions."""
+        for pool in self._pools.values():
+            pool.spool.start(send)
+            pool.unanswered.recover()
+            pool.start_sweeping()
+        for retention in self._retentions.values():
+            self._sweepers.append(report_errors(asyncio.create_task(retention.keep_sweeping())))
+
+    def forget_late_output(self, turn: str) -> None:
+        if pool := self._pools.get(source_of(turn)):
+            pool.spool.forget(turn)
+
+    def read_work(self, turn: str) -> bytes:
+        """Return the stored list of an ACP turn's tool calls."""
+        pool = self._pools.get(source_of(turn))
+        return pool.work.read(turn) if pool else b""
+
+    def read_safe_stop_ms(self, turn: str) -> int:
+        """Return since when a dead runner's turn had no open tool call, or 0."""
+        pool = self._pools.get(source_of(turn))
+        return pool.work.read_mark_ms(turn) if pool and pool.plan.auto_continue else 0
+
+    def expect_restart(self) -> None:
+        for pool in self._pools.values():
+            pool.is_restarting = True
+
+    def forget_work(self, turn: str) -> None:
+        if pool := self._pools.get(source_of(turn)):
+            pool.forget_work(turn)
+
+    def send_clones(self, send: Callable[[Clones], None]) -> None:
+        """Inspect the clones in the background. Concurrent requests share one response."""
+
+        async def inspect_and_send() -> None:
+            lists = await asyncio.gather(*(pool.list_clones() for pool in self._pools.values()))
+            send(Clones(tuple(chain.from_iterable(lists))))
+
+        if self._listing is None or self._listing.done():
+            self._listing = report_errors(asyncio.create_task(inspect_and_send()))
+
+    async def close(self) -> None:
+        """Stop the warm ACP agents, and any inspection of their clones."""
+        for sweeper in self._sweepers:
+            sweeper.cancel()
+        if self._listing is not None:
+            self._listing.cancel()
+            await asyncio.wait([self._listing])
+        await asyncio.gather(*(pool.close() for pool in self._pools.values()))
+
+    def start(
+        self,
+        request: PrepareRequest,
+        on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None] = lambda _: None,
+    ) -> Started:
+        """Prepare a run. Raises `RefusedError` or `OSError` and then leaves nothing behind.
+
+        ``on_over`` is called once, when the run is over and its result is set.
+        """
+        plan = self._plans.get(request.source)
+        record = self._launcher.record(request.turn, request.attempt, secrets.token_hex(16))
+        desk = self._desks.get(request.source)
+        if refusal := self._refuse_continuation(request):
+            self._store.save(record)
+            return Started(_reply_at_once(refusal.encode(), on_over), record)
+        if run := self._start_work_query(request, on_over):
+            self._store.save(record)
+            return Started(run, record)
+        if desk and (reason := desk.admit(request)):
+            raise RefusedError(reason)
+        try:
+            self._assign_home(plan, request)
+            match plan:
+                case None:
+                    raise RefusedError("source_unknown")
+                case EchoPlan():
+                    self._store.save(record)
+                    return Started(EchoRun(plan, request.prompt, on_over), record)
+                case AcpPlan() if _has_own_run(request):
+                    return Started(self._start_command(request, record, on_over), record)
+                case TamqPlan() if self._launcher.sandbox:
+                    raise RefusedError(LIVE_SESSION)
+                case TamqPlan():
+                    self._store.save(record)
+                    return Started(TamqRun(plan, request, on_over, on_progress), record)
+                case AcpPlan() if request.approval == STEER_ID:
+                    from corral.runner.runs.steering_run import SteeringRun
+
+                    pool = self._pool_for(request)
+                    self._store.save(record)
+                    return Started(SteeringRun(pool, request, on_over), record)
+                case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
+                    transcriber = self._find_transcriber(plan, request)
+                    voice = VoiceRun(transcriber, request, on_over, on_progress)
+                    run, record = self._start_agent(
+                        plan, request, record, voice.on_agent_over, voice.on_agent_progress
+                    )
+                    voice.attach(run)
+                    return Started(voice, record)
+                case AcpPlan() | ExecPlan():
+                    run, record = self._start_agent(plan, request, record, on_over, on_progress)
+                    return Started(run, record)
+        except (MetadataError, attachments.AttachmentError) as error:
+            raise RefusedError(f"metadata_invalid: {error}") from error
+
+    def adopt_wake(self, turn: str, attempt: int, on_over: Callable[[], None]) -> Started | None:
+        """Create a run whose only purpose is to withdraw this attempt's wake.
+
+        None when the turn's source wakes no session. Raises `OSError` as `start` does.
+        """
+        plan = self._plans.get(source_of(turn))
+        if not isinstance(plan, TamqPlan):
+            return None
+        request = PrepareRequest(
+            turn=turn,
+            attempt=attempt,
+            source=source_of(turn),
+            prompt=b"",
+            entry="",
+            sender=None,
+            channel=None,
+            session="",
+            resumed=False,
+            traceparent=None,
+            waited_ms=1,  # so that the run counts the wake as possibly sent
+        )
+        record = self._launcher.record(turn, attempt, secrets.token_hex(16))
+        self._store.save(record)
+        return Started(TamqRun(plan, request, on_over), record)
+
+    def _assign_home(self, plan: Plan | None, request: PrepareRequest) -> None:
+        homes = self._homes
+        if not (homes and self._channels and isinstance(plan, ExecPlan | AcpPlan)):
+            return
+        pool = self._pools.get(request.source)
+        if pool and request.approval is not None and not _has_own_run(request):
+            return  # it goes to a turn that has its home
+        self._reload_variables()
+        channel = Channel(self._channels, request.session)
+        name = homes.choose(channel, request)
+        if pool and name != homes.read_name(channel) and pool.has_process(channel):
+            pool.leave_home(channel)
+            raise RefusedError(CHANNEL_BUSY)
+        if reason := homes.check_login(name, plan):
+            raise RefusedError(reason)
+        if retention := self._retentions.get(request.source):
+            retention.register(channel, request)
+        homes.assign(name, channel, request, plan)
+
+    def _find_resident(self, request: PrepareRequest) -> Channel | None:
+        """Return the request's channel if it has been given a home."""
+        if not (self._homes and self._channels):
+            return None
+        channel = Channel(self._channels, request.session)
+        return channel if self._homes.read_name(channel) else None
+
+    def _find_transcriber(
+        self, plan: ExecPlan | AcpPlan, request: PrepareRequest
+    ) -> Transcriber | None:
+        transcriber = self._transcribers.get(request.source)
+        if transcriber is None:
+            return None
+        plan, launcher = self._launcher.enter_home(plan, self._find_resident(request))
+        return transcriber.enter_home(plan.environment, launcher)
+
+    def _start_command(
+        self, request: PrepareRequest, record: RunRecord, on_over: Callable[[], None]
+    ) -> "Run":
+        pool = self._pools.get(request.source)
+        if pool is None:
+            raise RefusedError("channels_dir_unusable: not set")
+        self._reload_variables()  # their secrets must stay out of a patch
+        self._check_metadata(pool, request)
+        self._store.save(record)
+        if request.order.last_command is DIFF:
+            from corral.runner.runs.diff_run import DiffRun
+
+            return DiffRun(pool, request, on_over)
+        if desk := self._desks.get(request.source):
+            from corral.runner.runs.handoff_run import HandoffRun
+
+            return HandoffRun(desk, request, on_over)
+        return _reply_at_once(NO_HANDOFF, on_over)
+
+    def _start_work_query(
+        self, request: PrepareRequest, on_over: Callable[[], None]
+    ) -> "Run | None":
+        pool = self._pools.get(request.source)
+        query = decode_query(request.prompt) if request.approval == STEER_ID else None
+        if pool is None or query is None or not request.origin.conversations:
+            return None
+        from corral.runner.runs.work_run import WorkRun
+
+        return WorkRun(pool, request, query, on_over)
+
+    def _refuse_continuation(self, request: PrepareRequest) -> str | None:
+        """Return the reply to an automatic continuation that must not run, or None."""
+        pool = self._pools.get(request.source)
+        if pool is None or request.approval is not None or not request.origin.start_by_ms:
+            return None
+        desk = self._desks.get(request.source)
+        is_in_terminal = desk is not None and desk.find_holder(request) is not None
+        return pool.refuse_continuation(request, is_in_terminal=is_in_terminal)
+
+    def _needs_voice_run(self, plan: ExecPlan | AcpPlan, request: PrepareRequest) -> bool:
+        """Without a transcriber, only a program's reply in a chat gets a remark from here."""
+        if not request.attachments:
+            return False
+        if request.source in self._transcribers:
+            return any(map(audio.is_audio, request.attached))
+        if isinstance(plan, AcpPlan) or plan.voice.command is not None or request.chat is None:
+            return False
+        return voice_texts.has_voice_note(request.prompt, request.attachments)
+
+    def _start_agent(
+        self,
+        plan: ExecPlan | AcpPlan,
+        request: PrepareRequest,
+        record: RunRecord,
+        on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None],
+    ) -> "tuple[ExecRun | AcpRun, RunRecord]":
+        if self._launcher.sandbox:
+            self._launcher.sandbox.update_resolver()
+        if isinstance(plan, ExecPlan):
+            self._reload_variables()
+            return self._start_exec(plan, request, record, on_over)
+        from corral.runner.runs.acp_run import AcpRun
+
+        if request.approval is None:  # an answer starts no process
+            self._reload_variables()
+        pool = self._pool_for(request)
+        self._store.save(record)
+        return AcpRun(pool, request, on_over, on_progress), record
+
+    def _reload_variables(self) -> None:
+        try:
+            self._inheritance.reload()
+        except CorralError as error:
+            reason = "a secret file or variable is missing or unusable; ask the operator"
+            raise RefusedError(reason) from error
+
+    def _check_sandbox(self, launcher: Launcher) -> None:
+        try:
+            if launcher.sandbox:
+                launcher.sandbox.check()
+        except CorralError as error:
+            raise RefusedError(UNAVAILABLE) from error
+
+    def _pool_for(self, request: PrepareRequest) -> "Pool":
+        """Return the source's pool if it accepts the request now. Raises `RefusedError`."""
+        pool = self._pools.get(request.source)
+        if pool is None:
+            raise RefusedError("channels_dir_unusable: not set")
+        if reason := pool.refusal(request):
+            raise RefusedError(reason)
+        self._check_metadata(pool, request)
+        return pool
+
+    def _check_metadata(self, pool: "Pool", request: PrepareRequest) -> None:
+        """Validate now: after `go` it is too late to refuse."""
+        agent_environment(pool.plan, self._agent, request, "")
+        _ = request.attached  # raises if the attachments are malformed
+
+    def _start_exec(
+        self,
+        plan: ExecPlan,
+        request: PrepareRequest,
+        record: RunRecord,
+        on_over: Callable[[], None],
+    ) -> tuple[ExecRun, RunRecord]:
+        plan, launcher = self._launcher.enter_home(plan, self._find_resident(request))
+        self._check_sandbox(launcher)
+        directory = launcher.directory
+        if directory is not None and not is_usable_folder(directory):
+            raise RefusedError(FOLDER_MISSING)
+        environment = run_environment(plan, self._agent, request, record.token)
+        files, variables = self._create_files(request, record.token)
+        writable = [directory] if directory else []
+        egress = Egress()
+        if files:
+            writable += files.directories
+            egress = Egress(refused=files.refused)
+        exceeded = self._launcher.limits.watch()
+        try:
+            child, containment, record = launcher.launch(
+                record, plan.command, environment | variables, grant=Grant(writable, egress=egress)
+            )
+        except OSError:
+            if files is not None:
+                files.remove()
+            raise
+        to_redact = self._collect_secrets(request.source, plan) if plan.redact_secrets else None
+        run = ExecRun(
+            plan,
+            request.prompt,
+            child,
+            containment,
+            on_over,
+            files=files,
+            exceeded=exceeded,
+            secrets=to_redact,
+            list_processes=containment.list_processes,
+        )
+        self._exec_runs[request.session] = run
+        return run, record
+
+    def _collect_secrets(self, source: str, plan: ExecPlan) -> Secrets:
+        """Return the source's secrets, cached until the inherited variables change."""
+        if self._homes:  # each has other login files
+            return Secrets(plan.environment)
+        if self._variables != self._inheritance.variables:
+            self._variables = dict(self._inheritance.variables)
+            self._secrets.clear()
+        if source not in self._secrets:
+            self._secrets[source] = Secrets(plan.environment)
+        return self._secrets[source]
+
+    def _create_files(
+        self, request: PrepareRequest, token: str
+    ) -> tuple[TurnFiles | None, dict[bytes, bytes]]:
+        """Create a run's directories. A run without attachments can do without them."""
+        attached = request.attached
+        reason: str | None = "not set"
+        root = self._channels
+        if root is not None:
+            files = TurnFiles(Channel(root, request.session), self._scratch(root), token)
+            try:
+                transcribed = request.source in self._transcribers
+                return files, files.create(attached, transcribed=transcribed)
+            except OSError as error:
+                files.remove()
+                reason = error.strerror
+            if not self._warned_of_channels:
+                self._warned_of_channels = True
+                _log.warning("channels_dir_unusable", path=str(root), error=reason)
+        if attached:
+            raise RefusedError(f"channels_dir_unusable: {reason}")
+        return None, {}
+
+    def _scratch(self, channels: Path) -> Path:
+        return channels / f"turns-{self._agent}"

@@ -1,0 +1,1 @@
+"""What the runner keeps on disk for conversations and turns."""

@@ -1,0 +1,261 @@
+"""The agent's files: a directory per channel, ACP session ids, and a turn's attachments."""
+
+import contextlib
+import json
+import mimetypes
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from itertools import count, islice
+from pathlib import Path
+from typing import Any
+
+from corral.core.text import sanitise_file_name
+from corral.core.wire.attachments import COUNT_MAX, Attachment, AttachmentError
+from corral.runner.protocol.plan import session_uuid
+from corral.runner.voice.audio import is_audio
+
+NAME_MAX_BYTES = 200
+RETENTION_S = 7 * 86_400  # of uploads, lists of tool calls, and a one-off conversation's records
+DRAFT = "new"  # the suffix of a file that is being written
+HOSTS_RECORD = "hosts"  # that a person has granted
+REFUSED_RECORD = "refused-hosts"
+HOME_RECORD = "home"
+GROUP_HOME_RECORD = "group-home"  # of a lineage's first conversation
+MOVED_RECORD = "moved"  # to another home, until the chat has been told
+_SESSION_RECORDS = (
+    "session",
+    "choices",
+    "usage",
+    "files",
+    "unanswered",
+    "interrupted",
+    "retry-notes",
+    "work",
+    "start",
+    "refusal",
+    HOSTS_RECORD,
+    REFUSED_RECORD,
+    MOVED_RECORD,
+)
+_OTHER_RECORDS = (
+    "project",
+    "lineage",
+    "clone-description",
+    "locks",
+    "uploads",
+    "schedules",
+    "schedule-context",
+    "chat",
+    "handoff",
+    "lent",
+    HOME_RECORD,
+)
+_SUFFIXES = {"data": ".json", "url": ".url"}
+
+
+class OutputTooLargeError(AttachmentError):
+    """The files that a run returned exceed `attachments_max_bytes`."""
+
+
+class Channel:
+    """The persistent state of one channel. Methods raise `OSError`."""
+
+    def __init__(self, root: Path, session: str, scope: str = "") -> None:
+        self._scope = scope  # keeps the places of different agents and sources apart
+        self.session = session
+        self.directory = root / session_uuid(session)
+        self._session_file = self.directory.with_suffix(".session")
+
+    def create(self) -> None:
+        make_private(self.directory)
+
+    def find_place(self, place: str) -> "Channel":
+        """Return the holder of the records that outlast this channel. Without a place, itself."""
+        return Channel(self.directory.parent, f"{self._scope}\n{place}") if place else self
+
+    def remove_if_empty(self) -> None:
+        """Most channels never store anything, and a producer may use one per message."""
+        with contextlib.suppress(OSError):
+            self.directory.rmdir()
+
+    def session_id(self) -> str | None:
+        """Return the id of the channel's ACP session, if it has one."""
+        try:
+            return self._session_file.read_bytes().decode(errors="replace")
+        except FileNotFoundError:
+            return None
+
+    def commit_session_id(self, session_id: str) -> None:
+        """Store the id atomically and flush it to disk."""
+        _replace(self._session_file, session_id.encode(errors="replace"), flush=True)
+
+    def clear_session(self) -> None:
+        """Durably forget the session, and then its records."""
+        self.remove_records(*_SESSION_RECORDS)
+        with contextlib.suppress(FileNotFoundError):
+            _flush(self._session_file.parent)
+
+    def remove_records(self, *names: str) -> None:
+        for name in names:
+            self._session_file.with_suffix(f".{name}").unlink(missing_ok=True)
+
+    def remove_all_records(self) -> None:
+        """Remove them by name: an agent without a sandbox can write beside them."""
+        self.remove_records(*_SESSION_RECORDS, *_OTHER_RECORDS)
+
+    def write_draft(self, data: bytes) -> Path:
+        """Write and flush a file that the caller moves into place at once."""
+        draft = self._session_file.with_suffix(f".{DRAFT}")
+        draft.write_bytes(data)
+        _flush(draft)
+        return draft
+
+    def locate_record(self, name: str) -> Path:
+        return self._session_file.with_suffix(f".{name}").absolute()
+
+    def has_record(self, name: str) -> bool:
+        return os.path.lexists(self._session_file.with_suffix(f".{name}"))
+
+    def read_record(self, name: str) -> dict[str, Any]:
+        """Return a record, such as `choices` or `usage`. A missing or damaged record is empty."""
+        try:
+            record = json.loads(self._session_file.with_suffix(f".{name}").read_bytes())
+        except (OSError, ValueError, RecursionError):
+            return {}
+        return record if isinstance(record, dict) else {}
+
+    def write_record(self, name: str, record: dict[str, Any], *, flush: bool) -> None:
+        _replace(
+            self._session_file.with_suffix(f".{name}"), json.dumps(record).encode(), flush=flush
+        )
+
+
+class TurnFiles:
+    """The directories of one exec run."""
+
+    def __init__(self, channel: Channel, scratch: Path, token: str) -> None:
+        self._channel = channel
+        self._input = scratch / f"{token}.in"
+        self._output = scratch / f"{token}.out"
+        self.refused = (scratch / f"{token}.{REFUSED_RECORD}").absolute()
+        self.directories = (channel.directory, self._input, self._output)
+
+    def create(
+        self, attachments: list[Attachment], *, transcribed: bool = False
+    ) -> dict[bytes, bytes]:
+        """Create the directories and return their environment variables. Raises `OSError`."""
+        self._channel.create()
+        make_private(self._output)
+        paths = {b"CORRAL_CHANNEL_DIR": self._channel.directory, b"CORRAL_OUTPUT_DIR": self._output}
+        variables = {name: os.fsencode(path) for name, path in paths.items()}
+        if attachments:
+            written = zip(attachments, write_attachments(self._input, attachments), strict=True)
+            variables[b"CORRAL_ATTACHMENTS_DIR"] = os.fsencode(self._input)
+            if transcribed:
+                names = [path.name for file, path in written if is_audio(file)]
+                if names:
+                    variables[b"CORRAL_AUDIO_FILES"] = os.fsencode(" ".join(names))
+        return variables
+
+    def collect(self, max_bytes: int) -> list[Attachment]:
+        """Read the files that the run returned, in name order. Raises `AttachmentError`."""
+        try:
+            with os.scandir(self._output) as listing:
+                entries = sorted(islice(listing, COUNT_MAX + 1), key=lambda entry: entry.name)
+            if not all(entry.is_file(follow_symlinks=False) for entry in entries):
+                raise AttachmentError("CORRAL_OUTPUT_DIR may contain only regular files")
+            if sum(entry.stat().st_size for entry in entries) > max_bytes:
+                raise OutputTooLargeError
+            return [_read_attachment(Path(entry)) for entry in entries]
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            raise AttachmentError(f"CORRAL_OUTPUT_DIR: {error.strerror}") from error
+
+    def remove(self) -> None:
+        remove_tree(self._input)
+        remove_tree(self._output)
+        self._channel.remove_if_empty()
+
+
+def write_attachments(directory: Path, attachments: Iterable[Attachment]) -> list[Path]:
+    """Write each attachment under a safe, unique form of its name. Raises `OSError`."""
+    make_private(directory)
+    paths = []
+    for attachment in attachments:
+        proposed = (directory / name for name in propose_names(attachment))
+        path = next(candidate for candidate in proposed if not os.path.lexists(candidate))
+        with path.open("xb") as file:  # never through a link that the agent has just made
+            file.write(attachment.body)
+        paths.append(path)
+    return paths
+
+
+def propose_names(attachment: Attachment) -> Iterator[str]:
+    """Yield a safe form of the attachment's name, and then numbered ones without end."""
+    name = _file_name(attachment)
+    yield name
+    for number in count(2):
+        yield f"{number}-{name}"
+
+
+def write_durably(path: Path, data: bytes) -> None:
+    """Create or replace a file atomically, and flush it to disk. Raises `OSError`."""
+    make_private(path.parent)
+    _replace(path, data, flush=True)
+
+
+def remove_tree(directory: Path) -> None:
+    try:
+        directory.rmdir()
+    except FileNotFoundError:
+        pass
+    except OSError:
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def _file_name(attachment: Attachment) -> str:
+    """The sender chooses the name, so it must not act as a path, an option or shell syntax."""
+    name = sanitise_file_name(attachment.name.rpartition("/")[2])
+    name = name.encode()[-NAME_MAX_BYTES:].decode(errors="ignore").lstrip(".-")
+    if suffix := _SUFFIXES.get(attachment.kind):
+        return (name or "attachment").removesuffix(suffix) + suffix
+    if name:
+        return name
+    return "attachment" + (mimetypes.guess_extension(attachment.media_type) or "")
+
+
+def _read_attachment(path: Path) -> Attachment:
+    media_type, compression = mimetypes.guess_type(path)
+    if media_type is None or compression:
+        media_type = "application/octet-stream"
+    name = os.fsencode(path.name).decode(errors="replace")
+    return Attachment("base64", path.read_bytes(), name, media_type)
+
+
+def make_private(directory: Path) -> None:
+    """Like `mkdir -p`, but the parents get mode 0700 too."""
+    try:
+        directory.mkdir(mode=0o700, exist_ok=True)
+    except FileNotFoundError:
+        make_private(directory.parent)
+        directory.mkdir(mode=0o700, exist_ok=True)
+
+
+def _replace(path: Path, data: bytes, *, flush: bool) -> None:
+    temporary = path.with_suffix(f".{DRAFT}")
+    temporary.write_bytes(data)
+    if flush:
+        _flush(temporary)
+    temporary.replace(path)
+    if flush:
+        _flush(path.parent)
+
+
+def _flush(path: Path) -> None:
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)

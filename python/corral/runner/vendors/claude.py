@@ -1,0 +1,322 @@
+"""Claude Code, behind its ACP adapter."""
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, ClassVar, Final
+
+from corral.core.shapes import as_list, as_object, read_text
+from corral.runner.vendors import claude_branches, claude_work
+from corral.runner.vendors.default import (
+    HOST_SERVER,
+    HOST_TOOL,
+    Failure,
+    HomePath,
+    Mark,
+    SharedCommand,
+    Vendor,
+)
+from corral.runner.vendors.providers import ISOLATED, PLACEHOLDER
+from corral.runner.vendors.session_files import (
+    SESSION_ID,
+    SessionFile,
+    Visit,
+    find_first_prompt,
+    find_last_prompt,
+    is_same_folder,
+    read_entries,
+    read_prompt,
+)
+from corral.runner.vendors.work_signs import Sign, Turn
+
+NAME: Final = "@agentclientprotocol/claude-agent-acp"
+SHARED_RULES: Final = ".claude/settings.json"
+LOCAL_RULES: Final = ".claude/settings.local.json"
+_HOME: Final = ("CLAUDE_CONFIG_DIR", ".claude")
+_HOME_RULE: Final = re.compile(r"(?!Bash)(\w+)\(~(/.*)")
+_KEY_END_CHARS: Final = 20  # by which Claude recognises an approved key
+_MEMORY_SWITCH: Final = b"CLAUDE_CODE_DISABLE_AUTO_MEMORY"
+# WebFetch first asks api.anthropic.com about the host, whatever the base URL is.
+_NO_PREFLIGHT: Final = {"skipWebFetchPreflight": True}
+_FALLBACK_NOTICE: Final = (
+    "\n\n> **Auto mode unavailable:** the selected model does not support Auto mode; "
+    "using Accept edits instead.\n\n"
+)
+_OWN_TEXTS: Final = ("<command-", "<local-command-", "<bash-", "<task-", "[Request interrupted")
+# The adapter reports each argument once it is written. No tool can run with only these.
+_INSUFFICIENT_ARGUMENTS: Final = {
+    "Agent": ("description", "subagent_type"),
+    "Bash": ("description", "timeout", "run_in_background"),
+    "Edit": ("file_path", "old_string", "replace_all"),
+    "Glob": (),
+    "Grep": (),
+    "NotebookEdit": ("notebook_path", "cell_id", "cell_type"),
+    "Read": (),
+    "WebFetch": (),
+    "WebSearch": (),
+    "Write": ("file_path",),
+}
+_FAILURES: Final = {
+    "authentication_failed": Failure.LOGIN,
+    "billing_error": Failure.CREDIT,
+    "max_output_tokens": Failure.OUTPUT_LIMIT,
+    "model_not_found": Failure.MODEL,
+    "overloaded": Failure.SERVER,
+    "rate_limit": Failure.LIMIT,
+    "server_error": Failure.SERVER,
+}
+
+
+class Claude(Vendor):
+    keyword = "claude"
+    provider = "anthropic"
+    program = "claude-agent-acp"
+    login_arguments = ("--cli", "auth", "login")
+    login_step = "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`"
+    omits_command_input = True
+    program_argument = "--input-format"
+    commands_outlive_program = True
+    shared_commands = (
+        SharedCommand(
+            "/plugins?|/marketplace",
+            reads="|help|(market(place)? )?(list|ls)( .*)?",
+            changes=r"(market(place)? )?(install|i|uninstall|add|remove|rm|enable|disable|update)"
+            r"( \S+)?( -.*)?",
+        ),
+        SharedCommand("/config|/settings", reads="", changes=r"\S+=.*"),
+        SharedCommand("/mcp", reads="|reconnect( .*)?"),
+        SharedCommand("/autocompact|/output-style", reads=""),  # they write settings files
+        SharedCommand("/auto-mode-setup", reads="", changes="--.*"),
+        SharedCommand("/remote-control|/rc|/login|/logout|/design-(login|consent|revoke)"),
+        SharedCommand("/design", reads="(?!(login|consent|revoke)\\b).*"),
+    )
+    session_root = HomePath(*_HOME, "")
+    handoff_version_min = "0.53.0"
+    session_variable = "CLAUDE_CODE_SESSION_ID"
+    setup_file = ".claude.json"
+    login_files = (HomePath(*_HOME, ".credentials.json"),)
+    notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
+    rules_file = SHARED_RULES
+    instructions = (
+        ".claude/CLAUDE.md",
+        ".claude/rules",
+        ".claude/commands",
+        ".claude/skills",
+        ".agents/skills",
+    )
+    spend_meters = ("monthly_cap",)
+    project_files = (".mcp.json", "CLAUDE.local.md")
+    plan_exits: ClassVar = {
+        "exit-plan-default": "default",
+        "exit-plan-accept-edits": "acceptEdits",
+        "exit-plan-auto": "auto",
+        "exit-plan-bypass": "bypassPermissions",
+    }
+
+    def __init__(self, name: str = "", version: str = "") -> None:
+        super().__init__(name, version)
+        self.marks_own_cycles = name == NAME
+        self.reports_cost_after_cancel = name == NAME
+        self.has_goals = name == NAME
+        self._is_recent = self.version is not None and self.version >= (0, 117)
+        self.keeps_interrupted_calls = self._is_recent
+        if self.version and name.endswith(f"/{self.program}"):
+            if self.version <= (0, 52):
+                self.resets_cost = True
+            elif self.version >= (0, 101):
+                self.resets_cost = False
+
+    def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
+        return self.name == NAME  # the request may come from background work
+
+    def lacks_input(self, update: Mapping[str, Any]) -> bool:
+        if update.get("status", "pending") != "pending" or update.get("content"):
+            return False
+        match update:
+            case {"_meta": {"claudeCode": {"toolName": str(tool)}}, "rawInput": dict(written)}:
+                insufficient = _INSUFFICIENT_ARGUMENTS.get(tool)
+                return insufficient is not None and set(written).issubset(insufficient)
+        return False
+
+    def describe_session(
+        self, environment: Mapping[str, str], *, has_timers: bool
+    ) -> dict[str, object]:
+        if self.name != NAME:
+            return {}
+        options: dict[str, object] = {}
+        if self._is_recent:  # an older adapter would drop CLAUDE_MODEL_CONFIG for these
+            options["settings"] = claude_work.SETTINGS
+        if _is_behind_proxy(environment):
+            settings = as_object(options.get("settings")) or _read_model_settings(environment)
+            options["settings"] = settings | _NO_PREFLIGHT
+        if ISOLATED in environment:
+            options["allowedTools"] = [f"mcp__{HOST_SERVER}__{HOST_TOOL}"]
+        if not has_timers:
+            options["env"] = claude_work.NO_TIMERS
+        extension = {"emitRawSDKMessages": claude_work.WANTED_MESSAGES, "options": options}
+        return {"_meta": {"claudeCode": extension}}
+
+    def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
+        if method != claude_work.SDK_MESSAGE:
+            return []
+        return claude_work.read_sdk_message(as_object(params.get("message")))
+
+    def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
+        if "cost" in update and self._is_recent:  # only a timer's turn ends without an origin
+            return [] if "_claude/origin" in as_object(update.get("_meta")) else [Turn.WAS_TIMED]
+        return claude_work.read_tool_response(update)
+
+    def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
+        return "Claude Agent process exited" in text
+
+    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        is_bash = tool_call.get("name", "Bash") == "Bash"  # older adapters send no name
+        is_titled = tool_call.get("title") == as_object(tool_call.get("rawInput")).get("command")
+        return ("description",) if self.name == NAME and is_bash and is_titled else ()
+
+    def list_sessions(self, root: Path, folder: Path) -> Iterator[SessionFile]:
+        # Claude replaces punctuation and shortens long names, so two folders can share one.
+        pattern = re.sub("[^A-Za-z0-9]+", "*", f"{str(folder)[:100]}/")
+        for path in root.glob(f"projects/{pattern}/*.jsonl"):
+            if SESSION_ID.fullmatch(path.stem) and is_same_folder(self.read_folder(path), folder):
+                yield SessionFile(path.stem, path)
+
+    def list_session_files(self, root: Path, session_id: str) -> list[Path]:
+        files = list(root.glob(f"projects/*/{session_id}.jsonl"))
+        beside = [file.with_suffix("") for file in files]  # subagents, and long tool results
+        return files + [folder for folder in beside if folder.is_dir()]
+
+    def read_title(self, path: Path) -> str:
+        entries = list(read_entries(path, tail=True))
+        for key in ("customTitle", "aiTitle"):
+            titles = [entry[key] for entry in entries if key in entry]
+            if titles and titles[-1]:
+                return str(titles[-1]).replace(" (fork)", "")
+        return find_first_prompt(path, _read_prompt)
+
+    def read_last_prompt(self, path: Path) -> str:
+        return find_last_prompt(path, _read_prompt)
+
+    def read_folder(self, path: Path) -> str:
+        return next((str(entry["cwd"]) for entry in read_entries(path) if "cwd" in entry), "")
+
+    def find_visit(self, path: Path) -> Visit | None:
+        return claude_branches.find_visit(path)
+
+    def ends_in_terminal(self, path: Path) -> bool:
+        return claude_branches.ends_in_terminal(path)
+
+    def keeps_own_turns(self, fork: Path, visit: Visit) -> bool:
+        return not visit.own_reply or claude_branches.read_last_reply(fork) == visit.own_reply
+
+    def answer_setup(self, stored: str, environment: Mapping[str, str]) -> str:
+        """Skip the introduction and its login, and approve the key, which Enter would reject."""
+        try:
+            before = as_object(json.loads(stored))
+        except (ValueError, RecursionError):
+            return ""
+        after = before | {"hasCompletedOnboarding": True}
+        key_end = environment.get("ANTHROPIC_API_KEY", "").strip()[-_KEY_END_CHARS:]
+        answers = as_object(before.get("customApiKeyResponses"))
+        if key_end and key_end not in as_list(answers.get("rejected")):
+            after["customApiKeyResponses"] = answers | {"approved": [key_end]}
+        return "" if after == before else json.dumps(after, indent=2)
+
+    def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
+        settings = ["--settings", json.dumps(_NO_PREFLIGHT)] if ISOLATED in environment else []
+        return ["--cli", *settings, "--resume", session_id]
+
+    def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
+        environment.setdefault("CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC", "1")
+        return []
+
+    def merge_rules(self, given: str, own: str, user_home: Path) -> str:
+        imported = _parse_rules(given, user_home)
+        if not any(imported.values()):
+            return ""
+        try:
+            settings = as_object(json.loads(own))
+        except (ValueError, RecursionError):
+            settings = {}
+        permissions = as_object(settings.get("permissions"))
+        for kind, rules in imported.items():
+            permissions[kind] = [*as_list(permissions.get(kind)), *rules]
+        return json.dumps(settings | {"permissions": permissions}, indent=2) + "\n"
+
+    def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
+        if shared:
+            environment[_MEMORY_SWITCH] = b"0"
+        else:
+            environment.setdefault(_MEMORY_SWITCH, b"1")
+
+    def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
+        meta = as_object(item.get("_meta"))
+        if as_object(meta.get("_claude/origin")).get("kind") in claude_work.OWN_ORIGINS:
+            yield Mark.OWN_CYCLE_END
+        if as_object(meta.get("claudeCode")).get("parentToolUseId"):
+            yield Mark.SUBAGENT
+        if as_object(meta.get("claudeCode")).get("toolName") in ("Agent", "Task"):
+            yield Mark.DELEGATION
+        if item.get("kind") == "think" and item.get("title") == "Compact conversation":
+            yield Mark.COMPACTION
+        if "messageId" not in item and read_text(item) == _FALLBACK_NOTICE:
+            yield Mark.MODE_FALLBACK
+        is_isolated = as_object(item.get("rawInput")).get("isolation")
+        if is_isolated or item.get("title") in ("EnterWorktree", "ExitWorktree"):
+            yield Mark.DIRECTORY_CHANGE
+
+    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        if "context window" in text:  # it has the kind of the output limit
+            return None
+        return _FAILURES.get(str(data.get("errorKind")))
+
+    def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
+        match as_object(update.get("_meta")).get("_claude/rateLimit"):  # not in a first prompt
+            case {"status": "rejected", **limit}:
+                return str(limit.get("rateLimitType") or ""), limit.get("resetsAt")
+            case {}:
+                return "", None
+        return None
+
+
+def _is_behind_proxy(environment: Mapping[str, str]) -> bool:
+    """Whether it is isolated, or has the placeholder of the NixOS modules' `apis`."""
+    return ISOLATED in environment or PLACEHOLDER in environment.values()
+
+
+def _read_model_settings(environment: Mapping[str, str]) -> dict[str, Any]:
+    """Return what an older adapter takes from CLAUDE_MODEL_CONFIG only if it gets no settings."""
+    try:
+        config = as_object(json.loads(environment.get("CLAUDE_MODEL_CONFIG", "")))
+    except (ValueError, RecursionError):
+        return {}  # the adapter reports an invalid value
+    keys = ("modelOverrides", "availableModels")
+    return {key: config[key] for key in keys if config.get(key) is not None}
+
+
+def _read_prompt(entry: Mapping[str, Any]) -> str:
+    text = read_prompt(as_object(entry.get("message")).get("content"))
+    is_own = entry.get("isMeta") or entry.get("isCompactSummary") or text.startswith(_OWN_TEXTS)
+    return text if entry.get("type") == "user" and not is_own else ""
+
+
+def _parse_rules(text: str, user_home: Path) -> dict[str, list[str]]:
+    """Return the deny and ask rules. One for `~` is repeated with the path of the user's home."""
+    settings = json.loads(text) if text.strip() else {}
+    permissions = (settings.get("permissions") or {}) if isinstance(settings, dict) else None
+    if not isinstance(permissions, dict):
+        raise TypeError("the settings and their `permissions` must be objects")
+    homes = dict.fromkeys((user_home, user_home.resolve()))
+    rules_by_kind = {}
+    for kind in ("deny", "ask"):
+        rules = permissions.get(kind) or []
+        if not (isinstance(rules, list) and all(isinstance(rule, str) for rule in rules)):
+            raise TypeError(f"permissions.{kind} must be a list of strings")
+        absolute_rules = []
+        for rule in rules:
+            if match := _HOME_RULE.fullmatch(rule):
+                tool, rest = match.groups()
+                absolute_rules += [f"{tool}(/{home}{rest}" for home in homes]
+        rules_by_kind[kind] = rules + absolute_rules
+    return rules_by_kind

@@ -1,0 +1,409 @@
+"""Codex, behind its ACP adapter."""
+
+import contextlib
+import json
+import os
+import re
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, ClassVar, Final
+
+from corral.core.shapes import (
+    as_list,
+    as_object,
+    list_diffs,
+    list_locations,
+    parse_object,
+    read_text,
+)
+from corral.runner.vendors import codex_work
+from corral.runner.vendors.codex_calls import find_arguments
+from corral.runner.vendors.default import (
+    AsyncForm,
+    CommandFacts,
+    Failure,
+    HomePath,
+    Mark,
+    SharedCommand,
+    Vendor,
+)
+from corral.runner.vendors.providers import ISOLATED, PROVIDERS, Endpoint
+from corral.runner.vendors.session_files import (
+    SESSION_ID,
+    SessionFile,
+    find_first_prompt,
+    find_last_prompt,
+    is_same_folder,
+    read_entries,
+    read_prompt,
+)
+from corral.runner.vendors.work_signs import Sign, TurnFailed
+
+NAME: Final = "@agentclientprotocol/codex-acp"
+_HOME: Final = ("CODEX_HOME", ".codex")
+_ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
+_QUOTA_CODE: Final = "-32003 "  # since adapter 2.14, which sends no `codexErrorInfo` with it
+_OF_SUBAGENT: Final = {"corral": "subagent"}
+_EXIT_CODE: Final = "1001 "
+_DIFF_MAX_BYTES: Final = 1024 * 1024  # the adapter leaves out a larger one
+_OUTSIDE_SANDBOX: Final = "It runs outside Codex's sandbox."
+_MAYBE_OUTSIDE_SANDBOX: Final = "It may run outside Codex's sandbox."
+_SESSIONS: Final = "sessions/*/*/*"
+_ANCESTORS_MAX: Final = 200
+_PROVIDER_KEYS: Final = ("name", "base_url", "env_key", "wire_api")
+_SETTINGS: Final = "CORRAL_CODEX_SETTINGS"  # for the launcher, separated by spaces
+_LAUNCHER_NAME: Final = "codex-launcher"
+# The adapter has no way to pass settings to Codex, except for naming another program. The
+# script runs the Codex that the adapter would have run: the operator's CODEX_PATH, the default that
+# a package's wrapper gives that variable, or the copy in the adapter's npm package.
+#
+# A wrapper can be a binary, as in nixpkgs. So `read_default` runs it without CODEX_PATH, and has
+# Node.js report the variable and exit before it loads the adapter. The operator's whole command
+# may do more than start the adapter, and is repeated only if nothing else has a Codex.
+_LAUNCHER: Final = r"""#!/bin/sh
+set -f
+for setting in $CORRAL_CODEX_SETTINGS; do set -- "$@" -c "$setting"; done
+codex=$CORRAL_CODEX_PATH
+adapter=$CORRAL_CODEX_ADAPTER
+agent_command=$CORRAL_CODEX_COMMAND
+unset CODEX_PATH CORRAL_CODEX_PATH CORRAL_CODEX_ADAPTER CORRAL_CODEX_COMMAND CORRAL_CODEX_SETTINGS
+
+read_default() {
+  report="import{writeSync}from'fs';writeSync(3,process.env.CODEX_PATH||'');process.exit()"
+  NODE_OPTIONS="--import=data:text/javascript,$report" "$@" 3>&1 </dev/null >/dev/null 2>&1
+}
+
+[ -n "$codex" ] || [ -z "$adapter" ] || codex=$(read_default "$adapter")
+if [ -z "$codex" ]; then
+  node=/proc/$PPID/exe
+  bundled=$("$node" -e '
+for (const word of fs.readFileSync(process.argv[1], "utf8").split("\0").slice(1, -1)) {
+  try {
+    const adapter = require("module").createRequire(fs.realpathSync(word));
+    console.log(adapter.resolve("@openai/codex/bin/codex.js"));
+    break;
+  } catch {}
+}' "/proc/$PPID/cmdline" </dev/null)
+  [ -z "$bundled" ] || exec "$node" "$bundled" "$@"
+  codex=$(eval "read_default $agent_command")
+fi
+codex=${codex:-codex}
+if ! command -v "$codex" >/dev/null; then
+  echo "cannot find Codex at $codex; set CODEX_PATH" >&2
+  exit 127
+fi
+exec "$codex" "$@"
+"""
+# From the launcher, from an adapter without its npm dependency, and for a wrong CODEX_PATH.
+_NOT_FOUND: Final = re.compile(
+    r"cannot find Codex at|(Cannot find module '|Missing optional dependency )@openai/codex"
+    r"|Codex.{0,40} could not be started \(.*(ENOENT|EACCES)"
+)
+
+
+class Codex(Vendor):
+    keyword = "codex"
+    provider = "openai"
+    program = "codex-acp"
+    login_arguments = ("cli", "login", "--device-auth")
+    login_step = "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user"
+    shared_commands = (SharedCommand("/logout"),)
+    login_files = (HomePath(*_HOME, "auth.json"),)
+    notes = tuple(
+        HomePath(*_HOME, name) for name in ("AGENTS.md", "AGENTS.override.md", "memories")
+    )
+    instructions = (
+        ".codex/AGENTS.md",
+        ".codex/AGENTS.override.md",
+        ".codex/skills",
+        ".agents/skills",
+    )
+    project_files = (".codex/config.toml", ".codex/rules")
+    session_root = HomePath(*_HOME, "")
+    handoff_version_min = "2.0.0"
+    session_variable = "CODEX_THREAD_ID"
+    plain_options = (
+        "Yes, proceed",
+        "No, and tell Codex what to do differently",
+        "No, provide feedback",
+    )
+    spend_meters = ("spend_cap",)
+    launchers = (_LAUNCHER_NAME,)
+    key_methods: ClassVar = {
+        "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
+        "openai-api-key": ("OPENAI_API_KEY",),
+        "codex-api-key": ("CODEX_API_KEY",),
+    }
+    program_argument = "app-server"
+    wants_subagent_sessions = True
+    _has_failed = False
+
+    def __init__(self, name: str = "", version: str = "") -> None:
+        super().__init__(name, version)
+        self.keeps_interrupted_calls = self.version is not None and self.version >= (2, 13)
+        self.has_goals = name == NAME
+        self.pursues_goals_alone = name == NAME
+        self._subagents = codex_work.Subagents()
+
+    def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
+        return str(request.get("sessionId")) in self._subagents.titles
+
+    def translate_child_update(
+        self, session_id: object, update: dict[str, Any]
+    ) -> dict[str, Any] | None:
+        is_work = update.get("sessionUpdate") in (
+            "tool_call",
+            "tool_call_update",
+            "subagent_update",
+        )
+        if not is_work or str(session_id) not in self._subagents.titles:
+            return None
+        return update | {"_meta": as_object(update.get("_meta")) | _OF_SUBAGENT}
+
+    def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
+        is_text = update.get("sessionUpdate") == "agent_message_chunk"
+        if is_text and self._has_failed and (error := self.find_hidden_error(update)):
+            return [TurnFailed(error)]
+        return codex_work.read_update(update)
+
+    def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
+        return text.startswith(_EXIT_CODE) and "restartable" in data
+
+    def begin_prompt(self) -> None:
+        self._has_failed = False
+
+    def is_planning(self, options: Mapping[str, str]) -> bool:
+        return options.get("collaboration_mode") == "plan"  # after `/plan`
+
+    def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
+        match update.get("_meta"):
+            case {"codex": {"threadStatus": {"type": "active" | "systemError" as status}}}:
+                self._has_failed = status == "systemError"
+        if update.get("sessionUpdate") == "subagent_update":
+            return self._subagents.translate(update)
+        return update
+
+    def explain_command(
+        self, tool_call: Mapping[str, Any], environment: Mapping[str, str], session_id: object
+    ) -> CommandFacts:
+        """Never say that a command stays in the sandbox: a script can compute its arguments."""
+        raw_input = as_object(tool_call.get("rawInput"))
+        command = raw_input.get("command")
+        if tool_call.get("kind") != "execute" or not command or "url" in raw_input:
+            return CommandFacts()
+        arguments: dict[str, str] = {}
+        session_id = str(session_id).rpartition(":")[2]  # a subagent's ends in its own thread's
+        if isinstance(command, str) and SESSION_ID.fullmatch(str(session_id)):
+            root = self.locate_sessions(environment)
+            if files := self.list_session_files(root, str(session_id)):
+                arguments = find_arguments(files[0], command)
+        is_outside = arguments.get("sandbox_permissions") == "require_escalated"
+        warning = _OUTSIDE_SANDBOX if is_outside else _MAYBE_OUTSIDE_SANDBOX
+        return CommandFacts(arguments.get("justification", ""), warning)
+
+    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        is_event = "parsed_cmd" in as_object(tool_call.get("rawInput"))  # Zed's adapter sends it
+        return ("call_id", "turn_id", "started_at_ms", "reason") if is_event else ()
+
+    def find_hidden_error(self, last_chunk: Mapping[str, Any]) -> str | None:
+        """Return a model's error, which Codex reports as a last chunk without an id."""
+        text = "" if "messageId" in last_chunk else read_text(last_chunk).strip()
+        has_failed = self._has_failed or text.startswith(_ERRORS)
+        return text if has_failed and self.name == NAME else None
+
+    def list_sessions(self, root: Path, folder: Path) -> Iterator[SessionFile]:
+        seen = set()
+        for path in sorted(root.glob(f"{_SESSIONS}/rollout-*.jsonl"), reverse=True):
+            header = _read_header(path)
+            session_id = str(header.get("id"))
+            is_subagent = isinstance(header.get("source"), dict)
+            if is_subagent or session_id in seen or not SESSION_ID.fullmatch(session_id):
+                continue
+            seen.add(session_id)
+            if is_same_folder(header.get("cwd"), folder):
+                yield SessionFile(session_id, path)
+
+    def list_session_files(self, root: Path, session_id: str) -> list[Path]:
+        """Include the parents of a fork, which keeps its earlier turns there."""
+        files: list[Path] = []
+        wanted = [session_id]
+        while wanted and len(files) < _ANCESTORS_MAX:
+            name = f"rollout-*{wanted.pop()}*.jsonl*"
+            matches = {*root.glob(f"{_SESSIONS}/{name}"), *root.glob(f"archived_sessions/{name}")}
+            for path in sorted(matches.difference(files), reverse=True):
+                files.append(path)
+                parent = str(as_object(_read_header(path).get("history_base")).get("thread_id"))
+                if SESSION_ID.fullmatch(parent):
+                    wanted.append(parent)
+        return files
+
+    def read_title(self, path: Path) -> str:
+        return find_first_prompt(path, _read_prompt)
+
+    def read_last_prompt(self, path: Path) -> str:
+        return find_last_prompt(path, _read_prompt)
+
+    def read_folder(self, path: Path) -> str:
+        return str(_read_header(path).get("cwd") or "")
+
+    def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
+        """Repeat the adapter's provider. Codex's shared daemon would outlive the terminal."""
+        config = parse_object(environment.get("CODEX_CONFIG", ""))
+        name = config.get("model_provider")
+        provider = as_object(as_object(config.get("model_providers")).get(str(name)))
+        settings = {f"model_providers.{name}.{key}": provider.get(key) for key in _PROVIDER_KEYS}
+        arguments = ["cli", "resume", "--no-daemon"]
+        for key, value in {"model_provider": name, **settings}.items():
+            # A URL with a login or a query may hold a secret, which must stay out of argv.
+            if isinstance(value, str) and "@" not in value and "?" not in value:
+                arguments += ["-c", f"{key}={json.dumps(value)}"]
+        return [*arguments, session_id]
+
+    def prepare_launch(
+        self, command: Sequence[str], environment: dict[bytes, bytes], folder: Path
+    ) -> None:
+        """With a key, have Codex keep its login in memory.
+
+        Otherwise it prefers `auth.json` to the key, and a login overwrites that file. A provider
+        with its own key is no alternative: Codex resumes no session of another provider.
+        """
+        is_codex = b"INITIAL_AGENT_MODE" in environment or any("codex" in word for word in command)
+        has_key = environment.get(b"OPENAI_API_KEY") or environment.get(b"CODEX_API_KEY")
+        if not (is_codex and (has_key or ISOLATED.encode() in environment)):
+            return
+        if has_key:
+            environment[_SETTINGS.encode()] = b"cli_auth_credentials_store=ephemeral"
+        launcher = folder / _LAUNCHER_NAME
+        temporary = launcher.with_suffix(f".{os.getpid()}")  # runners can share the folder
+        temporary.write_text(_LAUNCHER, encoding="ascii")
+        temporary.chmod(0o700)
+        temporary.replace(launcher)
+        environment[b"CORRAL_CODEX_PATH"] = environment.get(b"CODEX_PATH", b"")
+        adapter = next((word for word in command if Path(word).name == self.program), "")
+        environment[b"CORRAL_CODEX_ADAPTER"] = os.fsencode(adapter)
+        environment[b"CORRAL_CODEX_COMMAND"] = os.fsencode(shlex.join(command))
+        environment[b"CODEX_PATH"] = bytes(launcher)
+
+    def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
+        config = parse_object(environment.get("CODEX_CONFIG", ""))
+        logins = PROVIDERS[self.provider].list_keys(environment) or [""]
+        endpoints = []
+        if url := config.get("openai_base_url"):
+            endpoints += [Endpoint(str(url), name) for name in logins]
+        for custom in map(as_object, as_object(config.get("model_providers")).values()):
+            names = [str(custom.get("env_key", ""))]
+            if custom.get("requires_openai_auth") and "env_key" not in custom:
+                names = logins
+            if url := custom.get("base_url"):
+                endpoints += [Endpoint(str(url), name) for name in names]
+        return endpoints
+
+    def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
+        """Its provider keeps its name, or it would refuse the sessions from before."""
+        settings = ["features.plugins=false", "analytics.enabled=false"]
+        settings.append("check_for_update_on_startup=false")
+        config = parse_object(environment.get("CODEX_CONFIG", ""))
+        url = str(config.get("openai_base_url") or environment.get("OPENAI_BASE_URL", "")).strip()
+        if url and "?" not in url:  # a query may hold a secret
+            settings.append(f"openai_base_url={url}")
+        if "CORRAL_CODEX_COMMAND" in environment:
+            environment[_SETTINGS] = " ".join([environment.get(_SETTINGS, ""), *settings])
+        # The terminal program and Zed's adapter take arguments, which npm's adapter ignores.
+        is_named = any(Path(word).name == self.program for word in command)
+        return [f"--config={setting}" for setting in settings if is_named]
+
+    def explain_missing_program(self, error: str) -> str:
+        if _NOT_FOUND.search(error):
+            return "Codex was not found; the operator must install it, or name it in CODEX_PATH"
+        return ""
+
+    def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
+        match item.get("_meta"):
+            case {"codex": {"isSecret": True}}:
+                yield Mark.SECRET
+            case {"codex": {"error": {"willRetry": True}}}:
+                yield Mark.RETRY
+            case {"corral": "subagent"}:
+                yield Mark.SUBAGENT
+        if item.get("kind") == "think" and item.get("title") == "Compact conversation":
+            yield Mark.COMPACTION
+
+    def read_async_form(self, request: Mapping[str, Any]) -> AsyncForm | None:
+        """Recognise `request_user_input_async`.
+
+        A response with answers would start a turn outside any prompt, and `cancel` would tell
+        the model that nobody has answered.
+        """
+        if as_object(as_object(request.get("_meta")).get("codex")).get("delivery") != "async":
+            return None
+        fields = as_object(as_object(request.get("requestedSchema")).get("properties"))
+        questions = []
+        for key, value in fields.items():
+            if key.endswith("_note"):
+                continue
+            field = as_object(value)
+            options = map(as_object, as_list(field.get("oneOf")))
+            # Only the option that the adapter adds has a description.
+            items = [
+                f"- {option.get('title')}" for option in options if "description" not in option
+            ]
+            questions.append("\n".join([str(field.get("title")), *items]))
+        return AsyncForm("\n\n".join(questions), {"action": "accept", "content": {}})
+
+    def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
+        """Pair the diffs, which have the new paths, with the locations, which have the old ones."""
+        diffs = {diff["path"]: diff for diff in list_diffs(tool_call)}
+        locations = list_locations(tool_call)
+        sources = [path for path in locations if path not in diffs]
+        targets = [path for path in diffs if path not in locations]
+        is_marked = all("kind" in as_object(diff.get("_meta")) for diff in diffs.values())
+        if is_marked and not targets:
+            return _pair_neighbours(locations, list_diffs(tool_call))
+        if is_marked and len(sources) == len(targets):
+            return dict(zip(sources, targets, strict=True))
+        return {}
+
+    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        if data.get("reason") == "thread_active_writer" or "has an active writer" in text:
+            return Failure.SESSION_IN_USE
+        is_over_quota = text.startswith(_QUOTA_CODE)
+        if not is_over_quota and data.get("codexErrorInfo") != "usageLimitExceeded":
+            return None
+        return Failure.CREDIT if "Quota exceeded" in text else Failure.LIMIT
+
+
+def _pair_neighbours(locations: list[str], diffs: list[dict[str, Any]]) -> dict[str, str]:
+    """Since adapter 2.14, a move's new path follows its old one in the locations."""
+    kinds: dict[str, object] = {}
+    for diff in diffs:
+        kind = as_object(diff.get("_meta")).get("kind")
+        if kinds.setdefault(diff["path"], kind) != kind:
+            return {}  # a path with two changes is listed once, so a neighbour may be unrelated
+    moves = {}
+    for source, target in pairwise(locations):
+        is_pair = source not in kinds and kinds.get(target) == "update"
+        if is_pair and not _may_be_two_changes(source, target):
+            moves[source] = target
+    return moves
+
+
+def _may_be_two_changes(source: str, target: str) -> bool:
+    """Whether `source` may lack a diff for its size, and `target` be edited in place."""
+    with contextlib.suppress(OSError, ValueError):
+        return Path(source).stat().st_size > _DIFF_MAX_BYTES and Path(target).exists()
+    return False
+
+
+def _read_prompt(entry: Mapping[str, Any]) -> str:
+    match entry.get("payload"):
+        case {"item": {"type": "UserMessage", "content": content}}:
+            return read_prompt(content)
+        case {"type": "user_message", "message": str(text)}:
+            return text
+    return ""
+
+
+def _read_header(path: Path) -> dict[str, Any]:
+    return as_object(next(read_entries(path), {}).get("payload"))

@@ -1,0 +1,319 @@
+"""The interface of a vendor's module. Its defaults fit any agent that follows ACP."""
+
+import json
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum, IntEnum, auto
+from pathlib import Path
+from typing import Any, ClassVar, NamedTuple
+
+from corral.runner.vendors.providers import Endpoint
+from corral.runner.vendors.session_files import SessionFile, Visit
+from corral.runner.vendors.work_signs import Sign
+
+# The MCP server and the tool with which an isolated agent asks for hosts.
+HOST_SERVER = "corral-network"
+HOST_TOOL = "request_hosts"
+# Each vendor's modes, its default one, and a variable that replaces that. NixOS reads it too.
+_MODES = json.loads(Path(__file__).with_name("modes.json").read_bytes())
+
+
+class HomePath(NamedTuple):
+    """A file or pattern in the folder that `variable` names, or in `default` below HOME."""
+
+    variable: str
+    default: str
+    name: str
+
+    def locate_folder(self, environment: Mapping[str, str]) -> Path:
+        home = environment.get("HOME") or os.path.expanduser("~")  # noqa: PTH111  never raises
+        return Path(environment.get(self.variable) or Path(home, self.default))
+
+
+class AsyncForm(NamedTuple):
+    """A form that the agent does not wait for. Its answer is sent as a message."""
+
+    echo: str  # the same questions in the agent's text
+    receipt: dict[str, object]  # the response that closes the form and starts nothing
+
+
+class CommandFacts(NamedTuple):
+    """What a permission request for a command leaves out."""
+
+    reason: str = ""  # in the model's words
+    warning: str = ""
+
+
+class SharedCommand(NamedTuple):
+    """A command that changes an agent's installation, login or remote access.
+
+    Each field is a regular expression, for text in lower case with single spaces.
+    """
+
+    names: str  # with the sign that starts them
+    reads: str | None = None  # the arguments with which it changes nothing
+    changes: str | None = None  # arguments that show it to be no sentence
+
+
+class Freedom(IntEnum):
+    """What a mode lets an agent do without asking, in rising order."""
+
+    READS = auto()
+    ASKS = auto()
+    EDITS = auto()
+    REVIEWED = auto()  # whatever a model approves
+    FULL = auto()
+
+
+class Mark(Enum):
+    """What an update, tool call or form field means beyond ACP."""
+
+    OWN_CYCLE_END = auto()  # of work that the agent started without a prompt
+    SUBAGENT = auto()
+    DELEGATION = auto()  # the call starts a subagent, which may outlive a cancel
+    NO_OUTPUT = auto()
+    RETRY = auto()  # the model's response has broken off, and the agent asks for it again
+    COMPACTION = auto()  # the call shortens the conversation's history
+    PLAN_REQUEST = auto()
+    MODE_FALLBACK = auto()  # the agent's own notice that it cannot use its automatic mode
+    DIRECTORY_CHANGE = auto()
+    SECRET = auto()
+
+
+class Failure(Enum):
+    LOGIN = auto()
+    CREDIT = auto()
+    LIMIT = auto()
+    MODEL = auto()
+    OUTPUT_LIMIT = auto()
+    SERVER = auto()
+    SESSION_IN_USE = auto()
+
+
+class Vendor:
+    """The quirks of one agent process. `name` and `version` are from its `initialize` response."""
+
+    keyword = ""  # in the names of the vendor's agents
+    program = ""  # the preset's
+    login_arguments: tuple[str, ...] = ()  # with which that program logs in without a browser
+    login_step = "set its API key, or log in with the agent's own program as its user"
+    omits_command_input = False  # it lists slash commands without an `input` that do take one
+    plan_exits: ClassVar[Mapping[str, str]] = {}  # the mode after a plan, by the approving option
+    shared_commands: tuple[SharedCommand, ...] = ()
+    reports_resets = True  # its error at a usage limit can say when that ends
+    reports_outages = True  # as an error
+
+    def __init__(self, name: str = "", version: str = "") -> None:
+        self.name = name
+        numbers = re.match(r"(\d{1,9})\.(\d{1,9})", version)
+        self.version = (int(numbers[1]), int(numbers[2])) if numbers else None
+        self.marks_own_cycles = False
+        self.reports_cost_after_cancel = False
+        self.keeps_interrupted_calls = False  # in its history, so that the model can see them
+        self.writes_after_response = False  # the end of a reply can follow the stop reason
+        self.resets_cost: bool | None = None  # it counts from zero in each process; None: unknown
+
+    def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
+        """Whether the agent still waits for this permission request or form after its prompt."""
+        return False
+
+    def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
+        """Return a `session/update` in ACP's terms."""
+        return update
+
+    def lacks_input(self, update: Mapping[str, Any]) -> bool:
+        """Whether an update proves that its call cannot run yet, as the model still writes it."""
+        return False
+
+    def complete_tool_call(self, tool_call: dict[str, Any]) -> dict[str, Any]:
+        """Add what the person who approves a call must see."""
+        return tool_call
+
+    def explain_command(
+        self, tool_call: Mapping[str, Any], environment: Mapping[str, str], session_id: object
+    ) -> CommandFacts:
+        return CommandFacts()
+
+    def list_inert_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        """For the agent's own shell tool, return the arguments that cannot affect what runs."""
+        return ()
+
+    def begin_prompt(self) -> None:
+        """Forget what the updates have said about the previous prompt."""
+
+    def find_hidden_error(self, last_chunk: Mapping[str, Any]) -> str | None:
+        """Return the error's text if a prompt that ended with a clean stop has failed."""
+        return None
+
+    def is_planning(self, options: Mapping[str, str]) -> bool:
+        """Whether a config option other than the mode has it only plan. They are given by id."""
+        return False
+
+    @property
+    def mode_freedom(self) -> Mapping[str, Freedom]:
+        levels = _MODES.get(self.keyword, {}).get("freedom", {})
+        return {mode: Freedom[level.upper()] for mode, level in levels.items()}
+
+    def find_default_mode(self, environment: Mapping[str, str]) -> str:
+        """Return the mode of a new session without the agent's own settings, if it is known."""
+        modes = _MODES.get(self.keyword, {})
+        return environment.get(modes.get("variable", "")) or str(modes.get("default", ""))
+
+    # The work that an agent does outside its prompts.
+
+    program_argument = ""  # in the command line of the program that the adapter talks to
+    commands_outlive_program = False
+    wants_subagent_sessions = False  # nothing else reports a subagent's failure, or stops it
+    has_goals = False  # it has `/goal`, and its adapter `_session/goal`
+    pursues_goals_alone = False  # by starting turns, also after a session is restored
+
+    def describe_session(
+        self, environment: Mapping[str, str], *, has_timers: bool
+    ) -> dict[str, object]:
+        """Return further parameters for every request that opens a session.
+
+        Without `has_timers`, no timer may fire, not even one that the session has stored.
+        """
+        return {}
+
+    def translate_child_update(
+        self, session_id: object, update: dict[str, Any]
+    ) -> dict[str, Any] | None:
+        """Return a subagent's update as its parent's, if it is about work and no mere text."""
+        return None
+
+    def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
+        """Return what a notification other than `session/update` says about the agent's work."""
+        return []
+
+    def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
+        """Return what a `session/update` says about the agent's work."""
+        return []
+
+    def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
+        """Whether an error says that the program behind the adapter has exited."""
+        return False
+
+    # Only a vendor with a `session_root` can hand a session between its terminal and a chat.
+
+    session_root: HomePath | None = None
+    handoff_version_min = ""  # of its adapter
+    session_variable = ""  # names the session, for a command that is run inside the terminal
+    setup_file = ""  # directly in HOME; it has the answers to the terminal's first questions
+
+    def locate_sessions(self, environment: Mapping[str, str]) -> Path:
+        return self.session_root.locate_folder(environment) if self.session_root else Path()
+
+    def list_sessions(self, root: Path, folder: Path) -> Iterator[SessionFile]:
+        """Yield the sessions that were started in a folder."""
+        return iter(())
+
+    def list_session_files(self, root: Path, session_id: str) -> list[Path]:
+        """Return the files and folders that a session needs, its own file first."""
+        return []
+
+    def read_title(self, path: Path) -> str:
+        return ""
+
+    def read_last_prompt(self, path: Path) -> str:
+        return ""
+
+    def read_folder(self, path: Path) -> str:
+        """Return the folder in which a session was started."""
+        return ""
+
+    def find_visit(self, path: Path) -> Visit | None:
+        """Read all of a chat's session. A vendor that allows only one writer finds nothing."""
+        return None
+
+    def ends_in_terminal(self, path: Path) -> bool:
+        """Whether a terminal wrote a session's last message. This reads only the file's end."""
+        return False
+
+    def keeps_own_turns(self, fork: Path, visit: Visit) -> bool:
+        """Whether a fork that was made with the visit's parameters has the chat's turns."""
+        return True
+
+    def answer_setup(self, stored: str, environment: Mapping[str, str]) -> str:
+        """Return the new text of a private home's `setup_file`, or nothing to keep it."""
+        return ""
+
+    def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
+        """Return the arguments with which the adapter opens its terminal program."""
+        return []
+
+    # In a sandbox with a closed network.
+
+    provider = ""  # of its login, in providers.json
+    isolated_files: ClassVar[Mapping[str, bytes]] = {}  # mounted below HOME
+    session_store: HomePath | None = None  # for session_stores.py, if it has no `session_root`
+    settings_file = ""  # below HOME, for `isolate_settings`
+
+    def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
+        """Return the model servers in variables that only this vendor's agent reads."""
+        return []
+
+    def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
+        """Make it use the base URLs in the variables, and nothing else. Return more arguments."""
+        return []
+
+    def isolate_settings(self, stored: str) -> str:
+        """Return the new text of its `settings_file`, or nothing to keep it."""
+        return ""
+
+    # A wrapper can hide an agent's name, so the rest is asked of every vendor, for any agent.
+
+    login_files: tuple[HomePath, ...] = ()
+    notes: tuple[HomePath, ...] = ()  # which it loads into all of its conversations
+    rules_file = ""  # below HOME; a sandbox gets what `merge_rules` takes from it
+    instructions: tuple[str, ...] = ()  # and skills, below HOME; never settings or history
+    project_files: tuple[str, ...] = ()  # its settings in a repository
+    plain_options: tuple[str, ...] = ()  # long names of options that only mean yes or no
+    spend_meters: tuple[str, ...] = ()  # the ids of its quota meters that count money
+    launchers: tuple[str, ...] = ()  # the files that `prepare_launch` may write
+    key_methods: ClassVar[Mapping[str, tuple[str, ...]]] = {}  # each login method's variables
+
+    def prepare_launch(
+        self, command: Sequence[str], environment: dict[bytes, bytes], folder: Path
+    ) -> None:
+        """Change the environment of a new process. Raises `OSError`."""
+
+    def explain_missing_program(self, error: str) -> str:
+        """Return the next step if an adapter's error says that it lacks the agent's program."""
+        return ""
+
+    def merge_rules(self, given: str, own: str, user_home: Path) -> str:
+        """Return the agent's `own` settings with the user's deny and ask rules, if there are any.
+
+        Raises `ValueError` or `TypeError` if the `given` settings are invalid.
+        """
+        return ""
+
+    def configure_memory(self, environment: dict[bytes, bytes], *, shared: bool) -> None:
+        """Turn the notes that all conversations share on or off."""
+
+    def find_login_conflict(self, method: str, environment: Mapping[str, str]) -> str:
+        """Return why this login method must not be used, or nothing."""
+        return ""
+
+    def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
+        return iter(())
+
+    def read_async_form(self, request: Mapping[str, Any]) -> AsyncForm | None:
+        return None
+
+    def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
+        """Return the new path for each old one, or an empty one for a deleted file."""
+        return {}
+
+    def list_repeated_arguments(self, tool_call: Mapping[str, Any]) -> tuple[str, ...]:
+        """Return the arguments that say only what the call's diffs say."""
+        return ()
+
+    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
+        return None
+
+    def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
+        """Return the kind and Unix reset time of a usage limit. Both are empty once it is over."""
+        return None

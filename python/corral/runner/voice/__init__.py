@@ -1,0 +1,1 @@
+"""Recognise and measure audio, and word its transcript. No I/O."""

@@ -1,0 +1,149 @@
+"""Usage limits, error codes, and sentences that start like a command."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from corral.runner.acp.errors import ErrorSigns
+from corral.runner.acp.reset_times import read_reset
+from corral.runner.acp.session.slash_commands import SlashCommands
+from corral.runner.replies.outcome import notice
+
+NOW = datetime(2026, 12, 28, 12, 0, 30, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("epoch_s", "words", "expected"),
+    [
+        (NOW.timestamp() + 3600, "resets 9am (UTC)", "2026-12-28 13:01"),
+        (None, "resets 3pm (Europe/Berlin)", "2026-12-28 14:01"),
+        (1e30, "resets 12am (America/Port-au-Prince)", "2026-12-29 05:01"),
+        ("x", "resets Jan 1, 2027, 8:36am (UTC)", "2027-01-01 08:37"),
+        (None, "resets Jan 2 at 8am (UTC)", "2027-01-02 08:01"),
+        (None, "or try again at 10:16 PM.", "2026-12-28 13:17"),
+        (None, "Try again at 9:00 PM.", "2026-12-28 12:01"),
+        (None, "try again at Jan 1st, 2027 8:36 AM.", "2026-12-31 23:37"),
+        (None, "resets Feb 31, 9am", None),
+        (None, "resets 9am (Mars/Olympus)", None),
+        (5, "try again later", None),
+    ],
+)
+def test_the_reset_time_is_read_in_the_agents_zone(epoch_s, words, expected):
+    reset = read_reset(epoch_s, words, "Asia/Tokyo", NOW)
+    assert (reset and f"{reset:%F %R}") == expected
+
+
+@pytest.mark.parametrize(
+    ("zone", "expected"),
+    [
+        (":Asia/Tokyo", "13:17"),
+        (":/usr/share/zoneinfo/Asia/Tokyo", "13:17"),
+        ("JST-9", "13:17"),
+        ("AEST-10AEDT,M10.1.0,M4.1.0/3", "11:17"),
+        ("/missing/localtime", "22:17"),
+        (__file__, None),
+        ("Mars/Olympus", None),
+    ],
+)
+def test_tz_may_be_a_name_a_file_or_a_rule(zone, expected):
+    reset = read_reset(None, "try again at 10:16 PM", zone, NOW)
+    assert (reset and f"{reset:%R}") == expected
+
+
+def judge_error(words, data=None, quota=None):
+    signs = ErrorSigns()
+    signs.quota = quota
+    failure = notice("agent_error", signs.describe(words, data, "") or "")
+    return signs.complete_failure(failure, may_retry=True)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_outage"),
+    [
+        ("API Error: 529 Overloaded", True),
+        ("unexpected status 522 <unknown status code>", True),
+        ("API Error: Connection dropped (ECONNRESET)", True),
+        ("stream disconnected before completion: error sending request", True),
+        ("stream disconnected before completion: reason: content_filter", False),
+        ("unexpected status 403 Forbidden: unavailable in your region", False),
+        ("500 exception TypeError: fetch failed sending request", True),
+        ("unexpected status 503: the authentication service is down", True),
+        ("API Error: 529 Overloaded (not your usage limit)", True),
+        ("Network is unreachable (os error 101)", True),
+        ("This model is unavailable for your account", False),
+        ("500 Cannot read properties of undefined", False),
+        ("API Error: 400 max_tokens must exceed 500", False),
+        ("API Error: 500 the request exceeds the context size", False),
+        ("Unable to connect to API: Self-signed certificate detected", False),
+    ],
+)
+def test_an_outage_is_only_what_waiting_can_cure(words, is_outage):
+    for data in (None, {"errorKind": "server_error"}):
+        failure = judge_error(words, data)
+        assert failure.is_outage == bool(failure.safe_stop_ms) == is_outage
+
+
+def test_a_reset_in_data_counts_before_words_but_not_for_money():
+    now = datetime.now(UTC).replace(second=0, microsecond=0)
+
+    def meter(hours, **fields):
+        return {"status": "exceeded", "resetsAt": f"{now + timedelta(hours=hours):%FT%TZ}"} | fields
+
+    def count_hours(words, data=None):
+        reset_ms = judge_error(words, data, {"pools": pools}).resets_at_ms
+        return reset_ms and (reset_ms / 1000 - now.timestamp()) / 3600
+
+    pools = [
+        {"poolId": "plan", "meters": [meter(2), meter(3), meter(90, status="ok"), None]},
+        {"poolId": "large", "meters": [meter(50)]},
+        {"poolId": "over", "meters": [meter(-1), meter(1, resetsAt=7)]},
+        {"poolId": "credits", "meters": [meter(1, meterId="spend_cap")]},
+    ]
+    assert count_hours("You've hit your limit, resets 8am (UTC)") == 3
+    assert count_hours("-32003 Quota exceeded", meter(4)) == 4
+    assert count_hours("-32003 Used up", {"poolId": "large"}) == 50
+    assert count_hours("Your workspace is out of credits.") == 3
+    assert not count_hours("-32003 You hit your spend cap", meter(4))
+    assert not count_hours("Your credit balance is too low")
+
+
+@pytest.mark.parametrize(
+    ("words", "data", "cause"),
+    [
+        ("Buy credits", {"codexErrorInfo": "usageLimitExceeded"}, "usage limit"),
+        ("Quota exceeded.", {"codexErrorInfo": "usageLimitExceeded"}, "out of credit"),
+        ("-32003 You hit your spend cap", {"poolId": "credits"}, "spend limit"),
+        ("-32003 Quota exceeded.", None, "out of credit"),
+        ("weekly limit, resets 3pm (UTC)", {"errorKind": "rate_limit"}, "weekly usage limit"),
+        ("See billing", {"errorKind": "authentication_failed"}, "ANTHROPIC_API_KEY"),
+        ("2.1.401 does not support this model", {"errorKind": "unknown"}, "update the adapter"),
+        ("It does not support this model", {"errorKind": "model_not_found"}, "update the adapter"),
+        ("The 'x' model requires a newer version of Codex.", None, "update the adapter"),
+        ("5-hour limit reached, resets 3am (Asia/Kolkata)", None, "resets on"),
+        ("You're out of extra usage, resets 2am (UTC)", None, "resets on"),
+        ("Prompt is too long", {"errorKind": {"new": 1}}, "/compact"),
+        ("You've hit your usage limit. Purchase more credits", None, "usage limit"),
+    ],
+)
+def test_a_code_counts_before_the_wording(words, data, cause):
+    assert cause in ErrorSigns().describe(words, data, "claude")
+
+
+@pytest.mark.parametrize(
+    ("agent", "text", "is_command"),
+    [
+        ("codex", "/logout ", True),
+        ("codex", "/logout returns 500, fix it", False),
+        ("claude", " /LOGOUT\nreturns 500", False),
+        ("other", "/wipe is slow", False),
+        ("claude", "/wipe the cache", True),
+        ("claude", "/healthz is slow", False),
+        ("other", "/compact keep the plan", True),
+    ],
+)
+def test_only_a_command_that_takes_words_runs_with_them(agent, text, is_command):
+    commands = SlashCommands()
+    commands.update([{"name": "wipe"}, {"name": "compact", "input": {"hint": "focus"}}, None])
+    sent = commands.escape_sentence(text.encode(), agent).decode()
+    assert sent.endswith(text)
+    assert sent.lstrip().startswith("/") == is_command

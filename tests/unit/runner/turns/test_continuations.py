@@ -1,0 +1,171 @@
+"""The runner affirms a safe stop only if no call runs or waiting can help, and guards a retry."""
+
+import json
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from corral.core.clock import wall_ms
+from corral.core.wire.chats import Chat
+from corral.local.servers.wait import until_true
+from corral.runner.acp.session import forks
+from corral.runner.protocol.messages import Go, Query, RunState
+from corral.runner.storage.directories import Channel
+from tests.unit.runner.runner_host import WAIT_S
+from tests.unit.runner.turns.conftest import STUB
+
+CLAUDE = [*STUB, "claude-agent-acp", "0.117.1"]
+CRASH = "sh kill -9 $PPID"
+START = "update " + json.dumps({"sessionUpdate": "tool_call", "toolCallId": "open", "kind": "read"})
+
+
+def write_call(name="tool_call_update", **fields):
+    meta = {"claudeCode": {"toolName": "Write"}}
+    return "update " + json.dumps(
+        {"sessionUpdate": name, "toolCallId": "w", "_meta": meta} | fields
+    )
+
+
+DRAFT = "\n".join([write_call("tool_call", rawInput={}), write_call(rawInput={"file_path": "a"})])
+WRITTEN = write_call(rawInput={"file_path": "a", "content": ""})
+
+
+@pytest.mark.parametrize(
+    ("steps", "settings", "is_safe"),
+    [
+        ("tool edit a", {}, True),
+        ("fail execute a\nthinking", {}, True),
+        (f"tool edit a\n{START}", {}, False),
+        ("fail execute a", {}, False),
+        ("thinking", {}, True),
+        ("tool read a", {}, True),
+        (DRAFT, {}, True),
+        (f"{DRAFT}\n{WRITTEN}", {}, False),
+        (f"{START}\n{DRAFT}", {}, False),
+        ("tool edit a", {"auto_continue": False}, False),
+        ("tool edit a", {"command": [*STUB, "claude-agent-acp", "0.49.0"]}, False),
+    ],
+)
+async def test_a_crash_is_a_safe_stop_only_between_calls(runner, steps, settings, is_safe):
+    await runner.start(**{"command": CLAUDE, "auto_continue": True} | settings)
+    result = await runner.run(f"{steps}\nsync\n{CRASH}")
+    assert (result.outcome, bool(result.safe_stop_ms)) == ("exit_nonzero", is_safe)
+    assert not list(runner.channels.glob("work-*/*/*.settled.txt"))
+
+
+async def test_an_earlier_command_that_still_runs_has_an_unknown_result(runner):
+    await runner.start(command=CLAUDE, auto_continue=True)
+    await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
+    result = await runner.run(f"tool read a\nsync\n{CRASH}")
+    assert (result.outcome, result.safe_stop_ms) == ("exit_nonzero", 0)
+
+
+async def test_an_earlier_command_that_has_exited_is_no_obstacle(runner):
+    await runner.start(command=CLAUDE, auto_continue=True)
+    pid = await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
+    end = f"sh kill {pid}; while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
+    assert (await runner.run(f"{end}\nsync\ntool read a\nsync\n{CRASH}")).safe_stop_ms
+
+
+async def test_the_next_runner_trusts_only_a_mark_of_this_boot(runner):
+    async def read_safe_stop():
+        runner.table.handle(Query(((prepared.turn, 2),)))  # no run has this attempt
+        return (await runner.wait_for(RunState)).safe_stop_ms
+
+    def list_marks():
+        return list(runner.channels.glob("work-*/*/*.settled.txt"))
+
+    await runner.start(command=CLAUDE, auto_continue=True)
+    prepared = await runner.prepare(f"{DRAFT}\npause\n{WRITTEN}\npause")
+    runner.table.handle(Go(prepared.turn, 1))
+    [mark] = await until_true(list_marks, WAIT_S, "the mark")
+    assert await read_safe_stop()
+    mark.write_text("another boot")
+    assert not await read_safe_stop()
+    runner.resume_agent()
+    await until_true(lambda: not list_marks(), WAIT_S, "the next call")
+    runner.resume_agent()
+
+
+@pytest.mark.parametrize(
+    ("is_restart", "before", "meanwhile", "is_safe"),
+    [
+        (True, "tool edit a", "", True),
+        (False, "tool edit a", "", False),
+        (True, START, "", False),
+        (True, "tool edit a", START, False),
+        (True, DRAFT, WRITTEN, False),
+    ],
+    ids=["restart", "stop", "in-call", "call-begins", "draft-ends"],
+)
+async def test_a_shutdown_is_a_safe_stop_only_in_a_restart_between_calls(
+    runner, is_restart, before, meanwhile, is_safe
+):
+    ready = runner.folder / "ready"
+    await runner.start(command=CLAUDE, auto_continue=True)
+    prepared = await runner.prepare(f"{before}\nsync\nsh touch {ready}\nawait-cancel\n{meanwhile}")
+    runner.table.handle(Go(prepared.turn, 1))
+    await until_true(ready.exists, WAIT_S, "the first steps")
+    if is_restart:
+        runner.expect_restart()
+    runner.table.stop()
+    await until_true(lambda: not runner.table.unfinished, WAIT_S, "the shutdown")
+    await runner.start(command=CLAUDE, auto_continue=True)
+    runner.table.handle(Query(((prepared.turn, 1),)))
+    assert bool((await runner.wait_for(RunState)).safe_stop_ms) == is_safe
+
+
+async def test_an_error_reports_progress_and_a_reset_although_a_command_runs(runner):
+    await runner.start(auto_continue=True)
+    reset = datetime.now(UTC).replace(second=0, microsecond=0) + timedelta(hours=1)
+    meter = {"status": "exceeded", "resetsAt": reset.isoformat()}
+    quota = "notify quota/status_update " + json.dumps({"pools": [{"meters": [meter]}]})
+    server = "sh sleep 600 >/dev/null 2>&1 &"
+    outage = await runner.run(f"{server}\ntool execute serve\n{quota}\nerror 529")
+    assert (outage.is_outage, outage.made_progress, outage.resets_at_ms) == (True, True, 0)
+    assert outage.safe_stop_ms
+    limit = await runner.run("error usage limit reached")
+    assert (limit.is_outage, limit.made_progress) == (False, False)
+    assert limit.resets_at_ms == reset.timestamp() * 1000
+    assert limit.safe_stop_ms
+
+
+async def test_the_text_so_far_has_only_the_agents_words(runner):
+    await runner.start(mcp_servers={"docs": {"url": "http://127.0.0.1:1"}})
+    for steps, text in (("overloaded", b""), ("Half done.", b"Half done.")):
+        failed = await runner.run(f"{steps}\nerror overloaded")
+        assert failed.reply == text
+        assert b"MCP server docs is not available" in failed.heard
+
+
+async def test_a_retry_does_not_loosen_a_mode_that_was_chosen_since(runner):
+    chat = Chat("room", retry=True, mode_changed=True).encode().encode()
+    await runner.start(modes=["plan", "acceptEdits"])
+    assert "now **plan**" in await runner.say("!mode plan", chat=chat)
+    assert "stays **plan**" in await runner.say("!mode acceptEdits", chat=chat)
+    assert "now **acceptEdits**" in await runner.say("!mode acceptEdits")
+
+
+async def test_a_continuation_does_not_run_after_a_terminal_or_when_it_is_late(runner):
+    async def send(left_ms):
+        chat = Chat("room", start_by_ms=wall_ms() + left_ms)
+        return await runner.say("go on", chat=chat.encode().encode())
+
+    await runner.start(auto_continue=True)
+    assert (await send(60_000)).strip() == "go on"
+    assert "over an hour late" in await send(-1)
+    await runner.start()
+    assert "turned that off" in await send(60_000)
+    await runner.start(auto_continue=True)
+    forks.mark_lent(Channel(runner.channels, "00ff"))
+    assert "opened in a terminal" in await send(60_000)
+
+
+async def test_an_automatic_retry_brings_the_notes_that_its_short_notice_left_out(runner):
+    chat = Chat("room", start_by_ms=wall_ms() + 60_000).encode().encode()
+    await runner.start(auto_continue=True, mcp_servers={"docs": {"url": "http://127.0.0.1:1"}})
+    assert (await runner.run("/clear !mode plan\nerror 529 overloaded")).safe_stop_ms
+    reply = await runner.say("!mode default\ngo on", chat=chat)
+    for note in ("a new conversation", "MCP server docs", "The mode is"):
+        assert reply.count(note) == 1, reply
+    assert await runner.say("again", chat=chat) == "again"
