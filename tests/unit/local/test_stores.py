@@ -92,7 +92,7 @@ def test_a_start_names_an_emptied_store_and_the_restore(folder, capsys, is_liste
 def follow_reset_steps(error):
     line, record = re.search(r"delete the line (\S+) from (\S+)", error).groups()
     Path(record).write_text(Path(record).read_text().replace(f"{line}\n", ""))
-    for path in re.findall(r"remove (\S+)", error):
+    for path in re.findall(r"remove ([^\s)]+)", error):
         Path(path).unlink()
 
 
