@@ -13,6 +13,7 @@ from corral.bridge.incoming import Mention
 from corral.bridge.ledger import admin, automatic_retries, explanations, listing
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.bridge.scheduler import loop
+from corral.bridge.scheduler.automatic_retries import _list_turn
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.listing import Query
 from corral.core.wire.status_facts import Failure
@@ -232,6 +233,9 @@ async def test_two_peoples_retries_stay_apart_and_take_only_their_own_edits(chat
         for sender in (BOB, ALICE):
             message = Mention(request, ROOM, sender, "scout", text="mine", position=0)
             assert await automatic_retries.accept_edit(database, message) == (sender == ALICE)
+        # Reading the messages checks their sender too, which would hide a wrong choice here.
+        waiting = await automatic_retries.list_waiting(database)
+        assert [row["sender"] for row in _list_turn(waiting)] == [ALICE]
     await make_due(chat)
     await chat.wait_for_row(IDLE)
     assert chat.prompts == ["fail limit,ok a", "fail limit,ok b"] * 2

@@ -141,6 +141,14 @@ async def test_the_operator_can_turn_asking_off(runner, isolate, settings):
     assert await runner.say(f"{request_hosts('docs.example.org')}\ndone") == "done"
 
 
+async def test_a_granted_host_closes_when_asking_is_turned_off(runner, isolate):
+    await isolate()
+    question = await runner.run(request_hosts("docs.test"))
+    assert b"Allowed: `docs.test`" in (await runner.answer(question, "yes")).reply
+    await isolate({"may_ask": False})
+    assert "403 Host not allowed" in await runner.say(connect("docs.test:443"))
+
+
 async def test_a_stop_at_the_question_grants_nothing(runner, isolate):
     await isolate()
     question = await runner.run(request_hosts("docs.example.org"))
