@@ -53,6 +53,12 @@ def test_isolation_lasts_until_it_is_turned_off(start, tmp_path, is_written):
     assert start("--no-sandbox").sandbox_plan is None
 
 
+def test_ask_for_hosts_reaches_the_sandbox(start, tmp_path):
+    table = 'command = ["cat"]\nisolate = true\nask_for_hosts = false'
+    write(tmp_path / "up/corral.toml", f"[agents.scout]\n{table}")
+    assert not start("").sandbox_plan.network.may_ask
+
+
 def test_only_remotes_that_no_agent_can_write_are_allowed(start, tmp_path, capsys):
     script = f"""for name in work/clone shared including; do
             git init -q $name; git -C $name remote add origin https://${{name#*/}}.test/a; done
