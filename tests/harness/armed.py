@@ -61,11 +61,12 @@ class Arm:
 
 def known_points(program: str = "cowboy") -> dict[str, str]:
     """Import the program's modules and return its crash points with their descriptions."""
-    for package in ("corral.core", f"corral.{program}"):
+    names = ("cowboy", "runner") if program == "cowboy" else (program,)
+    for package in (f"corral.{name}" for name in ("core", *names)):
         module = importlib.import_module(package)
         for info in pkgutil.walk_packages(module.__path__, prefix=f"{package}."):
             importlib.import_module(info.name)
-    own = ("cowboy.", "runner.") if program == "cowboy" else (f"{program}.",)
+    own = [f"{name}." for name in names]
     return {
         name: text
         for name, text in crashpoints.registered().items()

@@ -28,7 +28,8 @@ In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default 
 `WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
 DIRECTORY/requests.jsonl. While DIRECTORY/usage-limit holds a reset time, every request gets its
 vendor's response to a subscription that is used up. While DIRECTORY/outage holds an HTTP status,
-every request gets that, or a closed connection for 0.
+every request gets that, or a closed connection for 0. DIRECTORY/refusal holds a status, an error and
+headers, as a JSON list. With 200, the error ends a stream of the Responses API.
 
 A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
 of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.
@@ -355,9 +356,14 @@ class Handler(BaseHTTPRequestHandler):
         if role == "housekeeping":
             self.respond(answer_housekeeping(text, body), body)
             return
-        for name, refuse in (("usage-limit", self.send_usage_limit), ("outage", self.send_outage)):
+        refusals = {
+            "usage-limit": self.send_usage_limit,
+            "outage": self.send_outage,
+            "refusal": lambda fields: self.send_refusal(*fields),
+        }
+        for name, refuse in refusals.items():
             with contextlib.suppress(FileNotFoundError):
-                refuse(int((directory / name).read_text()))
+                refuse(json.loads((directory / name).read_text()))
                 return
         if ending := find_ending(body):
             chunks = ["half an answ"] if ending == "CUT" else []
@@ -431,6 +437,14 @@ class Handler(BaseHTTPRequestHandler):
         if status:
             error = {"type": "overloaded_error", "message": "Overloaded"}
             self.send_json({"type": "error", "error": error}, status)
+
+    def send_refusal(self, status, error, headers):
+        if status != 200:
+            self.send_json({"type": "error", "error": error}, status, headers.items())
+            return
+        event = {"type": "response.failed", "response": {"id": "failed", "error": error}}
+        self.send_head(status, "text/event-stream")
+        self.wfile.write(f"event: response.failed\ndata: {json.dumps(event)}\n\n".encode())
 
     def send_json(self, value, status=200, headers=()):
         self.send_head(status, "application/json", headers)
