@@ -201,3 +201,37 @@ async def test_a_task_finishes_after_a_limit_and_a_kill_between_commands(lab, ag
         await chain.start(RUNNER)
         assert "!retry" in (await room.final("result unknown"))["body"]
         assert await query(chain, WAITING) == 0
+
+
+THROTTLED = {"type": "rate_limit_error", "code": "rate_limit_exceeded", "message": "Too fast"}
+SHORT_LIMITS = {
+    "codex": [
+        (429, THROTTLED, {}),
+        (429, THROTTLED, {"Retry-After": "1"}),
+        (200, THROTTLED, {}),
+        (503, {"code": "slow_down", "message": "Slow down"}, {}),
+    ],
+    "claude": [
+        (429, THROTTLED, {"Retry-After": "90"}),
+        (429, THROTTLED, {"Retry-After": "1"}),
+        (429, THROTTLED, {}),
+    ],
+}
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("agent", SHORT_LIMITS)
+async def test_a_task_passes_each_short_rate_limit_of_an_api_key(patient_lab, agent):
+    lab = patient_lab
+    command = lab.command("env", "CLAUDE_CODE_MAX_RETRIES=2", *find_acp_command(agent))
+    chain = ChainStack(configure_runner(lab, agent, command=command))
+    share_channels(chain.deployment, lab)
+    async with chain, NioPerson(chain.person.url, "ann") as person:
+        room = Room(person, await person.room(GHOST))
+        for count, refusal in enumerate(SHORT_LIMITS[agent], 1):
+            with lab.refusal(*refusal):
+                await room.ask(f"SAY{{{{done {count}}}}}")
+                await person.until(lambda n=count: len(room.posts("rate limit")) == n, "a notice")
+            await make_due(chain)
+            await room.final(f"done {count}")
+        assert not room.posts("!retry")

@@ -5,9 +5,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from corral.core.wire.usage_limits import find_reset
+from corral.core.failures.kinds import Kind
+from corral.core.failures.texts import CAUSES
+from corral.core.wire.released_texts import find_reset
 from corral.runner.acp.output.transcript import CUT_OFF
-from corral.runner.runs.acp_run import EMPTY_RESPONSE
 from tests.contract.agents import AgentChannel, house_with
 from tests.crash.test_real_agents import CLAUDES, PRESETS, share_channels
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, find_preset, write
@@ -63,7 +64,7 @@ async def test_a_model_that_returns_nothing_is_a_failure(lab, agent):
     async with open_chat(lab, agent) as chat:
         failed = await chat.say("EMPTY{{}}")
         assert failed.outcome == "agent_error"
-        assert EMPTY_RESPONSE in failed.content.decode()
+        assert CAUSES[Kind.EMPTY_RESPONSE] in failed.content.decode()
         assert (await chat.say("SAY{{back}}")).content == b"back"
 
 
@@ -72,6 +73,12 @@ async def test_a_model_that_returns_nothing_is_a_failure(lab, agent):
     [
         ("claude", "HTTP429 ERROR{{Extra usage is required for long context.}}", "extra usage"),
         ("codex", "HTTP429 CODE{{project_spend_limit_exceeded}}", "spend limit"),
+        ("claude", "HTTP429 ERROR{{It has crossed its monthly usage threshold.}}", "higher tier"),
+        ("claude", "HTTP413", "too large"),
+        ("codex", "HTTP502 ERROR{{certificate_invalid}}", "TLS certificate"),
+        ("codex", "HTTP400 CODE{{cyber_policy}} ERROR{{Possible cybersecurity risk.}}", "policy"),
+        ("codex", "HTTP400 ERROR{{Your organization must be verified.}}", "verified organisation"),
+        ("gemini", "HTTP404 ERROR{{This model is no longer available to new users.}}", "!model"),
         ("codex", "HTTP400 CODE{{invalid_encrypted_content}}", "!handoff back"),
         ("gemini", "HTTP429 ERROR{{It has exceeded its monthly spending cap.}}", "spend limit"),
     ],

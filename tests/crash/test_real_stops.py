@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from corral.core.wire import leftovers
+from corral.core.failures.kinds import Leftover
+from corral.core.failures.texts import LEFTOVERS
 from corral.local.servers.wait import until, until_true
 from tests.contract.agents import AgentChannel, house_with
 from tests.crash.test_real_agents import PATIENCE_S, call, runner_for, share_channels
@@ -77,11 +78,11 @@ async def test_a_stop_lets_a_script_clean_up_and_spares_an_earlier_server(lab, a
         await chat.say(SERVER)
         assert is_running(lab, "sleep 6001")
         notice = await stop(lab, chat, "RUN{{./deploy.sh; touch done}}")
-        assert notice == f"Cancelled.\n\n{leftovers.EARLIER_RUN}"
+        assert notice == f"Cancelled.\n\n{LEFTOVERS[Leftover.EARLIER_RUN]}"
         assert (lab.work / "cleaned").exists()
         assert not is_running(lab, "deploy.sh")
         failed = await chat.say("HTTP400 ERROR{{Your credit balance is too low}}")
-        assert leftovers.KEPT.encode() in failed.content
+        assert LEFTOVERS[Leftover.KEPT].encode() in failed.content
         assert (await chat.say("SAY{{again}}")).content.endswith(b"again")
         assert is_running(lab, "sleep 6001")
         assert not (lab.work / "done").exists()
@@ -127,7 +128,7 @@ def test_a_stop_in_the_room_leaves_no_file_and_keeps_the_history(lab, agent, fla
                     notice, _ = request.communicate(timeout=PATIENCE_S)
                 finally:
                     order.kill()
-        assert re.search(rf"Canceled by \S+ {leftovers.EARLIER_RUN}", notice), notice
+        assert re.search(rf"Canceled by \S+ {LEFTOVERS[Leftover.EARLIER_RUN]}", notice), notice
         assert not is_running(lab, "sleep 20")
         assert "remembered: first" in shell.run(*say, "recall").stdout
         assert is_running(lab, "sleep 6001")

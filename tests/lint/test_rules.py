@@ -95,7 +95,8 @@ def test_crash_points_are_registered_constants_that_are_passed() -> None:
 
 def test_crash_point_registry_names_and_documents_every_point() -> None:
     for module in pkgutil.walk_packages(corral.__path__, prefix="corral."):
-        importlib.import_module(module.name)
+        if module.name != "corral.local.agents.chat":  # a script, whose import is an alias
+            importlib.import_module(module.name)
     points = crashpoints.registered()
     assert points
     for name, doc in points.items():

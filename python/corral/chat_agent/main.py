@@ -18,6 +18,7 @@ import math
 import os
 import re
 import signal
+import ssl
 import sys
 import time
 import urllib.error
@@ -28,6 +29,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import urlsplit
+
+from corral.core.failures import classifier, texts
+from corral.core.failures.kinds import Kind
 
 if not __package__ and Path(__file__).resolve().match("corral/chat_agent/main.py"):
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # run by its path, with -IS
@@ -54,10 +58,9 @@ from corral.chat_agent.overflow import attach_overflow, close_fence
 from corral.chat_agent.reasoning import remove_reasoning
 from corral.chat_agent.tokens import count_cached, count_tokens_min, is_context_size
 from corral.chat_agent.vision import locate_description, read_vision
-from corral.chat_agent.waits import format_wait, parse_retry_after
 from corral.core.chat import commands
 from corral.core.chat.spelling import parse_prompt
-from corral.core.wire import account_limits
+from corral.core.failures.waits import format_wait, parse_retry_after
 from corral.runner.vendors.system_prompt import SYSTEM_VARIABLE
 
 CONTEXT_MIN_TOKENS = 500  # a smaller count may be only the uncached part of a prompt
@@ -98,42 +101,29 @@ FAILED = "the model server or its provider reported an error; send this again, o
 NO_ROOM = "the model reached its context or output limit before it began to answer"
 BLANK = "the model returned an empty answer; send this again"
 
-_TOO_LONG = (
-    r"context.?(length|window|size|limit|overflow|exceeded|is full|shift)|exceed.{0,30}context"
-    r"|(prompt|input|message|request|conversation).{0,30}too.(long|large)|too many tokens|n_ctx"
-    r"|max(imum)?.(model|prompt|sequence).len|maximum number of tokens|token limit"
-    r"|reduce the length|max_new_tokens"
-)
-_NO_CREDIT = (
-    r"insufficient.(quota|credit|funds|balance)|credit balance|out of credit"
-    r"|exceeded your current quota(?!.*retry)"
-)
-_NO_MODEL = (
-    r"model.{0,120}not.(found|exist)|(unknown|invalid|no such|not a valid).model"
-    r"|no models? loaded|no endpoints found"
-)
 _REFUSALS = (301, 307, 308, 400, 401, 402, 403, 404, 405, 407, 413, 415, 422, 429)
 _ANY = range(1000)
-# The HTTP statuses, a pattern for the server's text, the cause, and how long to retry.
-# The first match wins. Servers disagree on statuses: a full context can be 400, 413 or 500.
+# This agent's own advice, and how long it retries. Other kinds get the shared sentence.
+_ADVICE = {
+    Kind.LOGIN: (BAD_KEY, 0),
+    Kind.FORBIDDEN: (FORBIDDEN, 0),
+    Kind.CREDIT: (NO_CREDIT, 0),
+    Kind.LONG_CONTEXT: (LONG_CONTEXT, 0),
+    Kind.SPEND_CAP: (SPEND_CAP, 0),
+    Kind.NOT_IN_PLAN: (NOT_IN_PLAN, 0),
+    Kind.POLICY: (FILTERED, 0),
+    Kind.MODEL: (NO_MODEL, 0),
+    Kind.QUOTA: (RATE_LIMITED, RETRY_BRIEFLY_S),
+    **dict.fromkeys((Kind.RATE_LIMIT, Kind.UNDATED_LIMIT), (RATE_LIMITED, RETRY_BUSY_S)),
+    **dict.fromkeys((Kind.TOO_LONG, Kind.TOO_MANY_TOKENS, Kind.TOO_MANY_BYTES), (TOO_LONG, 0)),
+    **dict.fromkeys((Kind.OUTDATED, Kind.OUTPUT_LIMIT, Kind.SESSION_IN_USE), (REJECTED, 0)),
+}
+_PICTURES = r"image.(input|url)|support images?|multi.?modal|mmproj"
+# What else a direct client can tell of a vague error: the HTTP statuses, a pattern for the server's
+# text, the cause, and how long to retry. The first match wins.
 _ERRORS = (
-    ((401,), "", BAD_KEY, 0),
-    ((402,), "", NO_CREDIT, 0),
-    (_ANY, account_limits.LONG_CONTEXT, LONG_CONTEXT, 0),
-    (_ANY, account_limits.SPEND_CAP, SPEND_CAP, 0),
-    (_ANY, account_limits.NOT_IN_PLAN, NOT_IN_PLAN, 0),
-    (_ANY, _NO_CREDIT, NO_CREDIT, 0),
-    ((429,), r"request too large", TOO_LONG, 0),  # for one minute's tokens: waiting cannot help
-    ((429,), r"per.day", RATE_LIMITED, RETRY_BRIEFLY_S),
-    ((429,), "", RATE_LIMITED, RETRY_BUSY_S),
     ((503,), r"\bloading\b", LOADING, math.inf),
-    ((400, 403), r"moderation|flagged|content.(filter|policy)", FILTERED, 0),
-    (_ANY, r"(invalid|incorrect).api.?key|api.?key.{0,9}(invalid|not valid)", BAD_KEY, 0),
-    ((403,), "", FORBIDDEN, 0),
-    ((413,), "", TOO_LONG, 0),
-    (_ANY, _TOO_LONG, TOO_LONG, 0),
-    (_ANY, r"image.(input|url)|support images?|multi.?modal|mmproj", NO_PICTURES, 0),
-    (_ANY, _NO_MODEL, NO_MODEL, 0),
+    (_ANY, _PICTURES, NO_PICTURES, 0),
     (_ANY, r"unexpected endpoint", BAD_URL, 0),
     ((404, 405, 501), "", BAD_URL, 0),
     (range(300, 400), "", REDIRECTED, 0),
@@ -154,17 +144,17 @@ class ChatError(Exception):
     nothing_ran: bool = False  # the request was not sent, or the server refused it
 
     def describe(self) -> str:
-        """Add the wait to the cause. The bridge reads its end, and offers `!retry at` for it."""
+        """Return the last lines of standard error. The bridge offers `!retry at` a wait's end."""
+        lines = "corral-ran: nothing\ncorral-cause:" if self.nothing_ran else "corral-cause:"
         may_pass = self.retry_for_s != 0 or self.cause == NO_CREDIT
         if self.retry_after_s <= 0 or not may_pass:
-            return self.cause
-        problem = self.cause.partition(";")[0]
+            return f"{lines} {self.cause}"
+        lines += f" {self.cause.partition(';')[0]}; the server asks to wait"
         if self.retry_after_s > _YEAR_S:
-            return f"{problem}; the server asks to wait more than a year"
-        end_minute = math.ceil((time.time() + self.retry_after_s) / 60)
-        end = datetime.fromtimestamp(end_minute * 60, UTC)
-        wait = format_wait(self.retry_after_s)
-        return f"{problem}; the server asks to wait {wait}, until {end:%Y-%m-%d %H:%M} UTC"
+            return f"{lines} more than a year"
+        end_s = math.ceil((time.time() + self.retry_after_s) / 60) * 60
+        end = texts.format_reset(datetime.fromtimestamp(end_s, UTC))
+        return f"corral-resets-at: {end_s}\n{lines} {format_wait(self.retry_after_s)}, until {end}"
 
 
 def classify_error(status: int, error: object) -> ChatError:
@@ -177,6 +167,11 @@ def classify_error(status: int, error: object) -> ChatError:
         text = " ".join(str(part) for part in parts if part)
     text = " ".join(text[:1000].split())
     detail = f"HTTP {status}: {text}"
+    kind = classifier.classify_error(status, "", text)
+    lacks_vision = kind is Kind.MODEL and re.search(_PICTURES, text, re.IGNORECASE)
+    if kind not in (Kind.SERVER, Kind.UNKNOWN) and not lacks_vision:
+        advice, patience_s = _ADVICE.get(kind, (texts.CAUSES[kind], 0))
+        return ChatError(advice, detail, patience_s)
     for statuses, pattern, cause, retry_for_s in _ERRORS:
         if status in statuses and re.search(pattern, text, re.IGNORECASE):
             return ChatError(cause, detail, retry_for_s)
@@ -311,6 +306,8 @@ def _post_json(url: str, body: bytes, timeout_s: float, locate: Callable[[str], 
     except urllib.error.HTTPError as error:
         raise read_http_error(error) from error
     except urllib.error.URLError as error:  # urllib raises it only until the request is sent
+        if isinstance(error.reason, ssl.SSLCertVerificationError):
+            raise ChatError(texts.CAUSES[Kind.CERTIFICATE], str(error), nothing_ran=True) from error
         raise ChatError(UNREACHABLE, str(error), RETRY_BRIEFLY_S, nothing_ran=True) from error
     except TimeoutError as error:
         raise ChatError(TIMED_OUT) from error
@@ -687,8 +684,7 @@ def main() -> None:
         detail = error.detail
         if key := read_key():
             detail = detail.replace(key, "[key]")
-        ran = "corral-ran: nothing\n" if error.nothing_ran else ""
-        sys.exit(f"{options.url}: {detail or error.cause}\n{ran}corral-cause: {error.describe()}")
+        sys.exit(f"{options.url}: {detail or error.cause}\n{error.describe()}")
     except OSError as error:
         sys.exit(f"{error}\ncorral-cause: cannot read or save the conversation; ask the operator")
     finally:

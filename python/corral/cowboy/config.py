@@ -295,7 +295,7 @@ class AcpRunner(_Model):
     )
     auto_continue: bool = Field(
         default=False,
-        description="Let the bridge retry a request by itself: after a usage limit, an outage of "
+        description="Let the bridge retry a request by itself: after a limit, an outage of "
         "the model's server, or a kill or restart while no tool call runs.",
     )
     modes: tuple[Text, ...] = Field(

@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import CorralError, GuardError
+from corral.core.failures import texts
+from corral.core.failures.kinds import Leftover
 from corral.core.sqlite import SqliteReader, SqliteWriter, migrations
 from corral.core.sqlite.files import Schema
-from corral.core.wire import leftovers
+from corral.core.wire.status_facts import Failure, StatusFacts
 from corral.core.wire.waits import NOT_STARTED_OUTCOME, STARTED, Stopped, Wait
 from corral.gateway import domain
 from corral.gateway.attachments import join_encoded
@@ -273,9 +275,12 @@ def _fail_stopped(
     _record_stop(conn, row, stopped)
 
 
-def _record_stop(conn: sqlite3.Connection, row: sqlite3.Row, stopped: Stopped) -> None:
+def _record_stop(
+    conn: sqlite3.Connection, row: sqlite3.Row, stopped: Stopped, facts: str = ""
+) -> None:
     stop = STARTED if stopped.started else NOT_STARTED_OUTCOME
-    conn.execute(SQL["record_stop"], {"task": row["id"], "stop": stop, "actions": stopped.actions})
+    values = {"task": row["id"], "stop": stop, "actions": stopped.actions, "facts": facts}
+    conn.execute(SQL["record_stop"], values)
 
 
 def _describe_stop(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer) -> Stopped:
@@ -489,9 +494,10 @@ def _record_unaccepted(
 ) -> None:
     """Note how the turn ended, although the task's state no longer changes."""
     if answer.stopped and row["cost_pending"]:
-        _record_stop(conn, row, _describe_stop(conn, row, answer))
+        _record_stop(conn, row, _describe_stop(conn, row, answer), answer.facts)
     elif _has_outrun_cancellation(row, answer):
-        _record_stop(conn, row, Stopped(started=True, actions=leftovers.TOO_LATE))
+        stopped = Stopped(started=True, actions=texts.LEFTOVERS[Leftover.TOO_LATE])
+        _record_stop(conn, row, stopped, StatusFacts(Failure(leftovers=Leftover.TOO_LATE)).encode())
     if answer.state is not State.WORKING:
         values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
         conn.execute(SQL["insert_late"], values)

@@ -298,5 +298,5 @@ class RunTable:
             self._send(RunState(turn, attempt, RunPhase.NEVER_WENT, None))
         else:
             work = self._starter.read_work(turn)
-            safe_stop_ms = self._starter.read_safe_stop_ms(turn)
-            self._send(RunState(turn, attempt, RunPhase.UNKNOWN, None, work, safe_stop_ms))
+            failure = self._starter.read_failure(turn)
+            self._send(RunState(turn, attempt, RunPhase.UNKNOWN, None, work, failure))

@@ -14,6 +14,7 @@ from corral.core.chat.commands import DIFF, HANDOFF, TAKEBACK
 from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
 from corral.core.wire import attachments
+from corral.core.wire.status_facts import NO_FAILURE, Failure
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import decode_query
 from corral.runner.environment import Inheritance
@@ -216,10 +217,10 @@ class Starter:
         pool = self._pools.get(source_of(turn))
         return pool.work.read(turn) if pool else b""
 
-    def read_safe_stop_ms(self, turn: str) -> int:
-        """Return since when a dead runner's turn had no open tool call, or 0."""
+    def read_failure(self, turn: str) -> Failure:
+        """Return whether a dead runner's turn may be continued."""
         pool = self._pools.get(source_of(turn))
-        return pool.work.read_mark_ms(turn) if pool and pool.plan.auto_continue else 0
+        return pool.work.read_mark(turn) if pool and pool.plan.auto_continue else NO_FAILURE
 
     def expect_restart(self) -> None:
         for pool in self._pools.values():

@@ -15,7 +15,7 @@ from corral.demo import main as demo
 from corral.local import bridge_up, up, up_options
 from corral.local.stack.topology import base_environment
 from tests.contract.compat import interface
-from tests.contract.compat.releases import RELEASES, list_since
+from tests.contract.compat.releases import RELEASES, extract_release, list_since
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.suite("ci")
@@ -181,3 +181,18 @@ def test_the_gateway_sides_deployment_keeps_its_recording_methods(reachable):
         sender, policies = deployment.sender("a2a"), deployment.policies()
     assert sender.board is deployment.board
     assert policies["a2a"].runner == "exec"
+
+
+@pytest.mark.parametrize("module", ["tools.schedule_server", "tools.host_server"])
+def test_a_tool_server_that_a_session_has_stored_still_starts(module, tmp_path):
+    code = f"from corral.cowboy.runner.acp.{module} import main; main()"
+    ping = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})
+    command = [sys.executable, "-c", code, tmp_path / "requests"]
+    printed = subprocess.check_output(command, env=base_environment(), input=f"{ping}\n", text=True)
+    assert json.loads(printed)["result"]["tools"]
+
+
+def test_a_users_copy_of_the_chat_agent_still_starts(tmp_path):
+    path = "python/corral/local/agents/chat.py"
+    extract_release("0.8", tmp_path, path)
+    assert "--model" in python((tmp_path / path).rename(tmp_path / "mine.py"), "--help").stdout

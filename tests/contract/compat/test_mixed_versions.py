@@ -7,6 +7,7 @@ import sqlite3
 import sys
 from collections import Counter
 from contextlib import ExitStack, closing
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -118,10 +119,10 @@ async def talk(bridge, agents, *, knows_now=True, diff="There is no diff"):
     assert (state / "ran").read_text() == "tests\n"
 
 
-def start_agents(stack, *options, **variables):
+def start_agents(stack, *options, config=LOCAL, **variables):
     """Return the shell, and the table with which a bridge reaches its agent."""
     address = f"127.0.0.1:{free_port()}"
-    shell = start(stack, LOCAL, "--agents-only", "--listen", address, *options, **variables)
+    shell = start(stack, config, "--agents-only", "--listen", address, *options, **variables)
     url = re.search('url = "(.*)"', shell.printed)[1]
     (token,) = shell.glob("gateway/token")
     return shell, REMOTE.format(url=url, token=token)
@@ -214,3 +215,29 @@ def test_each_bridge_works_with_the_other_releases_gateway(release):
             findings = shell.run("doctor").stdout
             assert findings.endswith(" 0 failed\n")
             assert "set agents.remote.task_timeout_s" in findings
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", list_since("0.8"), indirect=True)
+@pytest.mark.parametrize("old_side", ["bridge", "runner"])
+def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, old_side):
+    reset = datetime.now(UTC) + timedelta(hours=2)
+    notices = {
+        "529 overloaded": "I will keep trying",
+        f"You hit your limit, resets {reset:%I:%M%p} (UTC)": "I will continue at",
+        "status 429": "I will keep trying" if old_side == "bridge" else "Send !retry",
+        "status 429 spend limit reached": "Send !retry",
+    }
+
+    async def fail(bridge):
+        async with bridge.room() as (person, _):
+            for error, notice in notices.items():
+                chat = await AgentRoom.open(person, "remote")
+                await chat.say(f"fail {error}")
+                await chat.sees(notice)
+
+    ready_to_start()
+    variables = {"bridge": {}, "runner": {}, old_side: {"PYTHONPATH": release}}
+    with ExitStack() as stack:
+        _, table = start_agents(stack, config=f"{LOCAL}auto_continue = true", **variables["runner"])
+        asyncio.run(fail(start(stack, table, **variables["bridge"])))

@@ -5,7 +5,10 @@ import itertools
 import pytest
 
 from corral.core.clock import ManualClock
-from corral.core.wire import leftovers, waits
+from corral.core.failures.kinds import Leftover
+from corral.core.failures.texts import LEFTOVERS
+from corral.core.wire import waits
+from corral.core.wire.status_facts import decode
 from corral.gateway import domain, wire
 from corral.gateway.domain import DAY_S, Send, State
 from corral.gateway.relay import parse_outbox_entry
@@ -90,7 +93,8 @@ async def test_a_cancellation_that_comes_after_the_turn_says_that_nothing_was_st
     await gateway.cancel(ANN, TASK)
     task = await report(gateway, "completed", content="The deployment runs in the background.")
     assert task.state is State.CANCELED
-    assert leftovers.split(task.stopped.actions) == (leftovers.TOO_LATE, "")
+    assert task.stopped.actions == LEFTOVERS[Leftover.TOO_LATE]
+    assert decode(task.facts).failure.leftovers == Leftover.TOO_LATE
 
 
 async def test_neither_waiting_nor_sleeping_uses_a_turns_time(gateway):

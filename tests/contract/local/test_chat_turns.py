@@ -17,7 +17,10 @@ import pytest
 from corral.chat_agent import dates as chat_date
 from corral.chat_agent import main as chat
 from corral.chat_agent.overflow import OVERFLOW_NOTE
-from corral.core.wire.usage_limits import find_reset
+from corral.core.wire.released_texts import find_reset
+from corral.runner.protocol.messages import RunOutcome, RunResult
+from corral.runner.replies.failure_cause import add_cause
+from corral.runner.replies.redaction import Secrets
 from tests import suites
 from tests.contract.local.test_chat_agent import completion, model_api
 
@@ -258,6 +261,9 @@ def test_a_long_wait_is_reported_at_once(talk, monkeypatch, response, cause):
         assert cause in notice
         assert "wait 25 minutes" in notice
         assert end - 1 <= find_reset(notice).timestamp() < end + 120
+        reworded = notice.replace("until", "blorp").encode()
+        result = add_cause(RunResult(RunOutcome.EXIT_NONZERO, b"", "", True), reworded, Secrets({}))
+        assert result.failure.resets_at_ms == find_reset(notice).timestamp() * 1000
 
 
 def test_a_loading_model_is_awaited_until_just_before_the_timeout(talk, monkeypatch):

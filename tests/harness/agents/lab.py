@@ -230,10 +230,14 @@ class AgentLab(contextlib.ExitStack):
         """Fail every request meanwhile. The status 0 cuts its connection instead."""
         return self._refuse_requests("outage", status)
 
+    def refusal(self, status, error, headers):
+        """Fail every request meanwhile with this error. With the status 200, it ends a stream."""
+        return self._refuse_requests("refusal", [status, error, headers])
+
     @contextlib.contextmanager
-    def _refuse_requests(self, name, number):
+    def _refuse_requests(self, name, value):
         draft = self._log.with_name(f"{name}.new")
-        draft.write_text(str(number))
+        draft.write_text(json.dumps(value))
         switch = draft.rename(self._log.with_name(name))
         try:
             yield

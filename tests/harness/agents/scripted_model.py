@@ -28,8 +28,8 @@ In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default 
 `WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
 DIRECTORY/requests.jsonl. While DIRECTORY/usage-limit holds a reset time, every request gets its
 vendor's response to a subscription that is used up. While DIRECTORY/outage holds an HTTP status,
-every request gets that, or a closed connection for 0. DIRECTORY/refusal holds a status, an error and
-headers, as a JSON list. With 200, the error ends a stream of the Responses API.
+every request gets that, or a closed connection for 0. DIRECTORY/refusal holds a status, an error
+and headers, as a JSON list. With 200, the error ends a stream of the Responses API.
 
 A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
 of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.

@@ -317,7 +317,7 @@ def test_secrets_are_found_in_variables_logins_and_credentials(tmp_path):
     [
         ("-32603 You exceeded your current quota, check your plan and billing", "out of credit"),
         ("400 This model's maximum context length is 8192 tokens", "/compact"),
-        ("429 RESOURCE_EXHAUSTED", "rate or usage limit"),
+        ("429 RESOURCE_EXHAUSTED", "rate limit"),
         ("-32603 401 invalid x-api-key", "claude setup-token"),
         ("-32603 The request timed out: the model took too long", "cannot reach"),
         ("400 This conversation has become too long", "/compact"),
@@ -347,13 +347,14 @@ def test_an_error_that_waiting_cannot_cure_has_its_own_step_and_no_reset(error, 
     signs = ErrorSigns()
     limit = {"status": "rejected", "rateLimitType": "five_hour", "resetsAt": time.time() + 600}
     signs.update({"_meta": {"_claude/rateLimit": limit}})
-    assert advice in signs.describe(error, {"errorKind": kind}, "")
-    assert signs.resets_at_ms == 0
+    cause, failure = signs.explain(error, {"errorKind": kind}, "")
+    assert advice in cause
+    assert failure.resets_at_ms == 0
 
 
 def test_a_lack_of_credit_is_a_usage_limit_only_with_a_reset():
     limit = {"errorKind": "rate_limit"}
     for error in ("You're out of extra usage", "You've hit your monthly spend limit"):
-        assert "ask the operator" in ErrorSigns().describe(error, limit, "")
+        assert "ask the operator" in ErrorSigns().explain(error, limit, "")[0]
         with_reset = f"{error} · your session limit resets 8am (UTC)"
-        assert "resets on" in ErrorSigns().describe(with_reset, limit, "")
+        assert "resets on" in ErrorSigns().explain(with_reset, limit, "")[0]

@@ -1,13 +1,16 @@
 """Usage limits, error codes, and sentences that start like a command."""
 
+import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from corral.runner.acp.errors import ErrorSigns
-from corral.runner.acp.reset_times import read_reset
+from corral.core.failures.kinds import Kind
+from corral.core.failures.resets import read_reset
+from corral.core.failures.texts import CAUSES
+from corral.runner.acp.errors import ErrorSigns, allow_retry
 from corral.runner.acp.session.slash_commands import SlashCommands
-from corral.runner.replies.outcome import notice
+from corral.runner.replies.outcome import AgentError
 
 NOW = datetime(2026, 12, 28, 12, 0, 30, tzinfo=UTC)
 
@@ -53,8 +56,67 @@ def test_tz_may_be_a_name_a_file_or_a_rule(zone, expected):
 def judge_error(words, data=None, quota=None):
     signs = ErrorSigns()
     signs.quota = quota
-    failure = notice("agent_error", signs.describe(words, data, "") or "")
-    return signs.complete_failure(failure, may_retry=True)
+    cause, failure = signs.explain(words, data, "")
+    return allow_retry(AgentError("agent_error", cause, "", failure).build_notice()).failure
+
+
+REJECTED = "-32603 Internal error: API Error: Request rejected (429) · "
+QUOTA = "429 You exceeded your current quota, please check your plan and billing details."
+ERRORS = {
+    Kind.RATE_LIMIT: [
+        "exceeded retry limit, last status: 429 Too Many Requests",
+        "rate limit exceeded: Slow down",
+        "rate limit exceeded: Used 29000. Add a payment method under account/billing",
+        "429 Rate limit reached on requests per day. Please try again in 8.6s.",
+        f"{REJECTED}Reduce the prompt length or the maximum number of tokens requested",
+        f"{REJECTED}Too many tokens, please wait",
+        f"{QUOTA}\n* limit: 15\nPlease retry in 20.5s.",
+    ],
+    Kind.TIER_CAP: [f"{REJECTED}You have crossed your monthly API usage threshold"],
+    Kind.NOT_IN_PLAN: [
+        f"{REJECTED}This model is not available on your current plan",
+        f"{REJECTED}Your subscription plan does not yet include access to it",
+    ],
+    Kind.CREDIT: [QUOTA, f"{REJECTED}Insufficient balance"],
+    Kind.QUOTA: ["500 You have exhausted your daily quota on this model."],
+    Kind.CERTIFICATE: ["unexpected status 502 Bad Gateway: any words (certificate_invalid)"],
+    Kind.MODEL: [
+        "500 This model models/gemini-2.5-pro is no longer available to new users.",
+        "500 Requested entity was not found.",
+        "400 The 'x' model is not supported",
+    ],
+    Kind.TOO_MANY_BYTES: ["-32603 Internal error: Request too large (max 32MB).", "API Error: 413"],
+    Kind.POLICY: ["It was flagged for possible cybersecurity risk.", '{"code": "cyber_policy"}'],
+    Kind.UNVERIFIED: ["unexpected status 404: Your organization must be verified to use a model"],
+    Kind.UNKNOWN: ["TypeError at cli.js:429:12", "Disk quota exceeded"],
+}
+
+
+@pytest.mark.parametrize("kind", ERRORS)
+def test_only_a_passing_limit_is_retried_and_the_rest_is_named(kind):
+    for words in ERRORS[kind]:
+        failure = judge_error(words, {"errorKind": "rate_limit"} if REJECTED in words else None)
+        assert (failure.kind, bool(failure.safe_stop_ms)) == (kind, kind is Kind.RATE_LIMIT), words
+
+
+def test_every_kind_has_a_sentence():
+    assert set(CAUSES) == set(Kind)
+
+
+@pytest.mark.parametrize(
+    ("words", "wait_s"),
+    [
+        ("Please try again in 1h6m30.5s.", 3990),
+        ("Please retry after 900 seconds.", 900),
+        ('{"retryDelay": "300s"}', 300),
+        ("Retry-After: 120", 120),
+        ("Please try again in 700ms.", 0),
+    ],
+)
+def test_a_rate_limit_ends_no_sooner_than_its_text_says(words, wait_s):
+    began_s = time.time()
+    end_s = judge_error(f"429 {words}").resets_at_ms / 1000
+    assert began_s + wait_s <= end_s <= time.time() + wait_s + 61 if wait_s else not end_s
 
 
 @pytest.mark.parametrize(
@@ -78,7 +140,8 @@ def judge_error(words, data=None, quota=None):
     ],
 )
 def test_an_outage_is_only_what_waiting_can_cure(words, is_outage):
-    for data in (None, {"errorKind": "server_error"}):
+    is_geminis = words.startswith("500 ")  # only Claude sends that code
+    for data in (None, {} if is_geminis else {"errorKind": "server_error"}):
         failure = judge_error(words, data)
         assert failure.is_outage == bool(failure.safe_stop_ms) == is_outage
 
@@ -126,7 +189,7 @@ def test_a_reset_in_data_counts_before_words_but_not_for_money():
     ],
 )
 def test_a_code_counts_before_the_wording(words, data, cause):
-    assert cause in ErrorSigns().describe(words, data, "claude")
+    assert cause in ErrorSigns().explain(words, data, "claude")[0]
 
 
 @pytest.mark.parametrize(

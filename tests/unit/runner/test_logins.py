@@ -55,7 +55,7 @@ def test_codex_is_the_operators_or_the_wrappers_default(tmp_path, program, varia
 @pytest.mark.parametrize("variables", [{}, {"CODEX_PATH": "/absent/codex"}])
 def test_a_missing_codex_names_its_variable(tmp_path, variables):
     error = launch_codex(tmp_path, ["codex-acp"], **variables).stderr
-    assert "CODEX_PATH" in ErrorSigns().describe(error, None, "")
+    assert "CODEX_PATH" in ErrorSigns().explain(error, None, "")[0]
 
 
 @pytest.mark.parametrize(

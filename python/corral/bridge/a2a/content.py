@@ -10,9 +10,9 @@ from typing import Final
 from corral.bridge.a2a.chunks import Joining, join_texts
 from corral.bridge.ports import Artifact, TaskView
 from corral.core.text import storable
-from corral.core.wire.a2a import NOTHING_RAN, WORK_ENDING
+from corral.core.wire.a2a import WORK_ENDING
+from corral.core.wire.released_texts import find_reset_ms, says_nothing_ran
 from corral.core.wire.status_facts import Failure
-from corral.core.wire.usage_limits import find_reset_ms
 from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
 INLINE_TEXT_MAX_BYTES: Final = 64 * 1024  # of all artifacts together; the rest becomes files
@@ -108,7 +108,7 @@ def read_failure(view: TaskView) -> Failure:
     cause = view.text.partition("\n")[0]  # the agent's own text may follow
     return Failure(
         actions=view.actions or find_work_list(view),
-        nothing_ran=view.notice == NOT_STARTED_OUTCOME or cause.endswith(NOTHING_RAN),
+        nothing_ran=view.notice == NOT_STARTED_OUTCOME or says_nothing_ran(cause),
         resets_at_ms=find_reset_ms(cause),
     )
 

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Final
 
 from corral.bridge.domain import Reason
-from corral.core.wire.usage_limits import find_reset_ms
+from corral.core.wire.released_texts import find_reset_ms
 
 NO_REQUESTS: Final = (
     Reason.ANSWER_NOT_DELIVERED,

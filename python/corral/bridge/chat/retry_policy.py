@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from corral.core.chat.commands import Handler
 from corral.core.chat.grammar import is_slash_command, parse_message
+from corral.core.failures.kinds import Cure, Kind, find_cure
 from corral.core.wire.retry_limits import LATE_MAX, RENEWAL_MAX, RESET_WAIT_MAX
 from corral.core.wire.status_facts import Failure
 
@@ -29,7 +30,7 @@ class Event(StrEnum):
 
     KILL = "kill"
     LIMIT = "limit"
-    OUTAGE = "outage"
+    OUTAGE = "outage"  # also a rate limit, so that release 0.8 can read it
     PROGRESS = "progress"  # the attempt that ended with the next entry had finished a tool call
 
 
@@ -37,17 +38,30 @@ class GiveUp(NamedTuple):
     because: str
 
 
+_EVENTS: Final = {
+    Cure.AFTER_RESTART: Event.KILL,
+    Cure.AT_RESET: Event.LIMIT,
+    Cure.BACK_OFF: Event.OUTAGE,
+}
+
+
+def find_kind(outcome: str, failure: Failure) -> str:
+    """Return a failure's kind. Release 0.8 sends none, and drops it on the way."""
+    if outcome in _KILLS:
+        return Kind.KILLED
+    if outcome != "agent_error":
+        return Kind.UNKNOWN
+    if failure.kind:
+        return failure.kind
+    if failure.is_outage:
+        return Kind.SERVER
+    return Kind.USAGE_LIMIT if failure.resets_at_ms else Kind.UNKNOWN
+
+
 def list_events(outcome: str, failure: Failure) -> list[Event]:
     """Return what a failure adds to its request's history. Empty if waiting cannot cure it."""
-    if not failure.safe_stop_ms:
-        return []
-    if outcome in _KILLS:
-        cause = Event.KILL
-    elif outcome == "agent_error" and failure.resets_at_ms:
-        cause = Event.LIMIT
-    elif outcome == "agent_error" and failure.is_outage:
-        cause = Event.OUTAGE
-    else:
+    cause = _EVENTS.get(find_cure(find_kind(outcome, failure)))
+    if cause is None or not failure.safe_stop_ms:
         return []
     return [Event.PROGRESS, cause] if failure.made_progress else [cause]
 
@@ -59,16 +73,17 @@ def choose_time(
     cause = history[-1]
     if because := _explain_exhaustion(history, age):
         return GiveUp(because)
-    curable_at = _to_time(failure.resets_at_ms if cause == Event.LIMIT else failure.safe_stop_ms)
+    curable_at = _to_time(failure.resets_at_ms or failure.safe_stop_ms)
     if curable_at < now - LATE_MAX:
         return GiveUp(LATE)
     if cause == Event.KILL:
         return now + AFTER_KILL
-    if cause == Event.OUTAGE:
-        return now + AFTER_OUTAGE[_count_since_progress(history) - 1]
-    if curable_at > now + RESET_WAIT_MAX:
+    reset = max(_to_time(failure.resets_at_ms), now)
+    if reset > now + RESET_WAIT_MAX:
         return GiveUp("the limit lasts for over six hours")
-    return max(curable_at, now) + AFTER_RESET
+    if cause == Event.OUTAGE:
+        return max(reset + AFTER_RESET, now + AFTER_OUTAGE[_count_since_progress(history) - 1])
+    return reset + AFTER_RESET
 
 
 def is_same_outage(history: Sequence[str]) -> bool:

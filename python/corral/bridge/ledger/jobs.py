@@ -98,6 +98,7 @@ class Job:
     cancel_due_at: datetime | None = None  # set while its abandoned task is still to be cancelled
     cancel_sent: bool = False  # that cancellation was possibly sent
     nothing_ran: bool | None = None  # of a failed run; None: an older release stored its notice
+    failure_kind: str | None = None
     steerable: bool = False
     steers: str | None = None  # the running job that it is meant for; see sql/steering.sql
     steering: str | None = None

@@ -52,7 +52,7 @@ def failure_details(cause: str | None, *, retryable: bool, is_early: bool = Fals
 
 def failure_facts(failure: Failure) -> Change:
     """The transition that records the facts of a run's notice, for a commit with its result."""
-    return "failure_facts", failure.nothing_ran, failure.resets_at_ms
+    return "failure_facts", failure.nothing_ran, failure.resets_at_ms, failure.kind
 
 
 def planned_retry(due_at: datetime, history: Sequence[str]) -> Change:

@@ -216,7 +216,8 @@ RETURNING *;
 
 -- name: failure_facts
 -- Precedes `result`.
-UPDATE bridge_delegations SET generation = generation + 1, nothing_ran = $4, resets_at_ms = $5
+UPDATE bridge_delegations SET generation = generation + 1, nothing_ran = $4, resets_at_ms = $5,
+       failure_kind = $6
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 

@@ -12,6 +12,7 @@ from corral.bridge.chat.retry_policy import Event, GiveUp
 from corral.bridge.ledger import automatic_retries
 from corral.bridge.worker.context import JobRun
 from corral.core.chat.grammar import Kind
+from corral.core.failures import kinds, texts
 from corral.core.times.recurrence import find_zone
 
 FORBIDDEN: Final = "I did not continue your request, because the operator has not allowed that."
@@ -34,8 +35,11 @@ async def plan_retry(
     if failure is None or not is_own_request or job.held:
         return None
     events = retry_policy.list_events(view.notice, failure)
-    if not events or not is_allowed(run, await run.agents.card(job.ghost)):
+    if not (events or failure.obstacle) or not is_allowed(run, await run.agents.card(job.ghost)):
         return None
+    if not events:
+        unknown = texts.OBSTACLES[kinds.Obstacle.NO_PROOF]
+        return GiveUp(texts.OBSTACLES.get(failure.obstacle, unknown))
     if not did_no_work and retry_policy.has_slash_command(job.prompt or ""):
         return GiveUp(retry_policy.SLASH_COMMAND)
     cause = events[-1]
@@ -49,7 +53,10 @@ async def plan_retry(
     due_at = retry_policy.choose_time(history, failure, age, datetime.now(UTC))
     if isinstance(due_at, GiveUp):
         return due_at
-    return Retry(due_at, history, f"{await _describe_wait(run, cause, due_at)}; `!stop` cancels.")
+    kind = retry_policy.find_kind(view.notice, failure)
+    reason = texts.WAITS.get(kind, texts.WAITS[kinds.Kind.SERVER])
+    wait = await _describe_wait(run, cause, due_at if failure.resets_at_ms else None)
+    return Retry(due_at, history, f"{reason} {wait}; `!stop` cancels.")
 
 
 def is_allowed(run: JobRun, card: ports.CardResult) -> bool:
@@ -59,15 +66,15 @@ def is_allowed(run: JobRun, card: ports.CardResult) -> bool:
     return policy is not None and policy.automatic_retries and not is_foreign
 
 
-async def _describe_wait(run: JobRun, cause: Event, due_at: datetime) -> str:
+async def _describe_wait(run: JobRun, cause: Event, due_at: datetime | None) -> str:
     if cause is Event.KILL:
         seconds = retry_policy.AFTER_KILL.total_seconds()
-        return f"I was interrupted. I will continue in {seconds:.0f} seconds"
-    if cause is Event.OUTAGE:
-        return "The model is unavailable. I will keep trying"
+        return f"I will continue in {seconds:.0f} seconds"
+    if due_at is None:
+        return "I will keep trying"
     name = (await run.read_schedule_limits()).time_zone
     zone = await asyncio.to_thread(find_zone, name)
-    return f"Usage limit reached. I will continue at {due_at.astimezone(zone):%H:%M} {name}"
+    return f"I will continue at {due_at.astimezone(zone):%H:%M} {name}"
 
 
 async def is_probing(run: JobRun) -> bool:

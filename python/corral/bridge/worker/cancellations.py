@@ -21,7 +21,7 @@ from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
-from corral.core.wire import leftovers
+from corral.core.wire.status_facts import NO_FAILURE
 from corral.core.wire.waits import STOP_WAIT_S
 
 SQL: Final = load_sql("corral.bridge", "sql/cancellations.sql")
@@ -86,7 +86,8 @@ def describe_cancellation(job: Job) -> str:
 
 def describe_leftovers(view: ports.TaskView) -> str:
     """Return what a cancelled task's notice says about work that may still run."""
-    return UNCONFIRMED if view.cost_pending else leftovers.split(view.actions)[0]
+    failure = view.failure or NO_FAILURE
+    return UNCONFIRMED if view.cost_pending else failure.split_work(view.actions)[0]
 
 
 @dataclass(frozen=True, slots=True)

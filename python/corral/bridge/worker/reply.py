@@ -44,8 +44,9 @@ from corral.bridge.worker.send_event import (
     request_once,
 )
 from corral.core.crashpoints import crashpoint
+from corral.core.failures.kinds import Kind
 from corral.core.text import join_paragraphs
-from corral.core.wire.a2a import NOTHING_RAN
+from corral.core.wire import released_texts
 
 NOTIFY_AFTER_S = 10.0
 RETRY_OFFER = f"Part of the work may have run. {HOW_TO_RETRY}"
@@ -232,9 +233,12 @@ def _compose_retry_offer(job: Job, reason: Reason) -> str:
     first_line = (job.result or "").partition("\n")[0]  # of a notice, it is the server's own
     nothing_ran = job.nothing_ran
     if nothing_ran is None:  # an older release stored the notice
-        nothing_ran = first_line.endswith(NOTHING_RAN)
+        nothing_ran = released_texts.says_nothing_ran(first_line)
     offer = HOW_TO_RETRY if nothing_ran else RETRY_OFFER
-    if "send !new" in first_line:  # a retry would fail again
+    repeats = job.failure_kind == Kind.REPEATED
+    if not job.failure_kind:
+        repeats = released_texts.says_error_repeats(first_line)
+    if repeats:  # a retry would fail again
         return offer.removesuffix(HOW_TO_RETRY).rstrip()
     return offer
 

@@ -5,8 +5,8 @@ import contextlib
 from datetime import UTC, datetime, timedelta
 
 from corral.bridge.worker.context import JobRun
+from corral.core.failures.texts import format_reset
 from corral.core.times.recurrence import ONCE, Recurrence, RecurrenceError, find_zone, parse_whole
-from corral.core.wire.usage_limits import format_reset
 
 
 async def explain_reset(run: JobRun, notice: str, resets_at_ms: int) -> str:

@@ -4,10 +4,12 @@ cowboy writes one JSON object to the outbox, and the gateway shows it in the tas
 """
 
 import json
+import re
 from dataclasses import asdict, dataclass
 from typing import Final
 
 from corral.core.text import storable
+from corral.core.wire import released_texts
 
 FACTS_FIELD: Final = "corral_facts"
 FACTS_KEY: Final = "urn:corral:a2a:facts:1"
@@ -18,15 +20,33 @@ RESET_MAX_MS: Final = 32_503_680_000_000  # the year 3000
 
 @dataclass(frozen=True, slots=True)
 class Failure:
+    """What is known about a run that ended without a reply. Codes are in `core.failures.kinds`."""
+
     actions: str = ""  # the list of the turn's tool calls
     nothing_ran: bool = False  # true only if that is certain
-    resets_at_ms: int = 0  # the end of a usage limit, if one is known
+    resets_at_ms: int = 0  # the end of a usage limit, or of the wait that a server asks for
     transcriber_failed: bool = False  # as opposed to audio that is silent or too long
     # When the run stopped, if its agent has `auto_continue` and may be continued from there: after
     # an error of its model, or after a kill while no tool call was open.
     safe_stop_ms: int = 0
-    is_outage: bool = False  # the model's server was overloaded or unreachable, so waiting may help
+    is_outage: bool = False  # its cure is to back off; release 0.8 reads this instead of `kind`
     made_progress: bool = False  # the run finished a tool call before it failed
+    kind: str = ""  # empty up to release 0.8, and if the outcome says everything
+    obstacle: str = ""  # why a run with `auto_continue` has no `safe_stop_ms`
+    leftovers: str = ""  # codes, separated by spaces
+
+    def list_known(self) -> dict[str, str | int]:
+        return {name: value for name in self.__match_args__ if (value := getattr(self, name))}
+
+    def split_work(self, work: str) -> tuple[str, str]:
+        """Return the paragraph about leftovers and the list of tool calls. Either may be empty."""
+        first, _, rest = work.partition("\n\n")
+        if self.leftovers or released_texts.is_about_leftovers(first):
+            return first, rest
+        return "", work
+
+
+NO_FAILURE: Final = Failure()
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,14 +92,14 @@ def _read_facts(value: object) -> StatusFacts:
         return StatusFacts()
     reports_progress = value.get("reports_progress")
     return StatusFacts(
-        failure=_read_failure(value.get("failure")),
+        failure=read_failure(value.get("failure")),
         todo=_read_todo(value.get("todo")),
         reports_progress=reports_progress if isinstance(reports_progress, bool) else None,
         own_turns=read_number(value.get("own_turns"), ITEMS_MAX) or None,
     )
 
 
-def _read_failure(value: object) -> Failure | None:
+def read_failure(value: object) -> Failure | None:
     if not isinstance(value, dict):
         return None
     actions = value.get("actions")
@@ -91,7 +111,14 @@ def _read_failure(value: object) -> Failure | None:
         safe_stop_ms=read_number(value.get("safe_stop_ms"), RESET_MAX_MS),
         is_outage=value.get("is_outage") is True,
         made_progress=value.get("made_progress") is True,
+        kind=_read_codes(value.get("kind")),
+        obstacle=_read_codes(value.get("obstacle")),
+        leftovers=_read_codes(value.get("leftovers")),
     )
+
+
+def _read_codes(value: object) -> str:
+    return value if isinstance(value, str) and re.fullmatch("[a-z0-9_ ]{0,200}", value) else ""
 
 
 def _read_todo(value: object) -> Todo | None:

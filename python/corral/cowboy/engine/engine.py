@@ -179,10 +179,10 @@ class Engine:
             case Late() if self.verified:  # the runner repeats it
                 crashpoint(crashpoints.LATE_RECEIVED)
                 self.post(lambda: late_turns.accept_from_runner(self.machine, self.ledger, event))
-            case RunState(turn, attempt, phase, held_result, work, safe_stop_ms):
+            case RunState(turn, attempt, phase, held_result, work, failure):
                 self.post(
                     lambda: self.machine.on_run_state(
-                        turn, attempt, phase, held_result, work, safe_stop_ms
+                        turn, attempt, phase, held_result, work, failure
                     )
                 )
 

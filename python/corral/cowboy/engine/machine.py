@@ -7,8 +7,8 @@ runner orders, acknowledgements and outbox entries. The caller commits the batch
 from collections.abc import Callable
 
 from corral.core.errors import UsageError
-from corral.core.wire import attachments, leftovers, waits
-from corral.core.wire.status_facts import FACTS_FIELD, StatusFacts
+from corral.core.wire import attachments, waits
+from corral.core.wire.status_facts import FACTS_FIELD, NO_FAILURE, Failure, StatusFacts
 from corral.core.wire.waits import Wait
 from corral.cowboy import crashpoints
 from corral.cowboy.config import (
@@ -24,14 +24,8 @@ from corral.cowboy.domain import (
     COST_FIELD,
     EXPIRES_FIELD,
     HEARD_FIELD,
-    MADE_PROGRESS_FIELD,
-    NOTHING_RAN_FIELD,
-    OUTAGE_FIELD,
     REPLY_OUTCOMES,
-    RESET_FIELD,
-    SAFE_STOP_FIELD,
     TERMINAL,
-    TRANSCRIBER_FAILED_FIELD,
     WORK_FIELD,
     Ack,
     Kind,
@@ -39,6 +33,7 @@ from corral.cowboy.domain import (
     Slot,
     State,
 )
+from corral.cowboy.engine.failure_fields import encode_failure
 from corral.cowboy.engine.open_turns import Batch, OpenTurns, retry_delay_ms
 from corral.cowboy.turn import Turn
 from corral.runner.protocol.messages import (
@@ -280,9 +275,9 @@ class TurnMachine:
             if not result.went:
                 self.redispatch_unstarted(turn)
             elif cancelled:
-                self.finish_cancellation(turn, result.cost_micros, result.work)
+                self.finish_cancellation(turn, result.cost_micros, result.work, result.failure)
             else:
-                self.apply_interrupt_policy(turn, result.work)
+                self.apply_interrupt_policy(turn, result.work, result.failure)
             return
         if result.outcome == RunOutcome.SESSION_ENDED:
             self.apply_interrupt_policy(turn)
@@ -315,24 +310,15 @@ class TurnMachine:
             fields[HEARD_FIELD] = result.heard
         if result.work:
             fields[WORK_FIELD] = result.work
-        if result.resets_at_ms:
-            fields[RESET_FIELD] = b"%d" % result.resets_at_ms
-        if result.safe_stop_ms:
-            fields[SAFE_STOP_FIELD] = b"%d" % result.safe_stop_ms
         if result.own_turns:
             fields[FACTS_FIELD] = StatusFacts(own_turns=result.own_turns).encode().encode()
-        flags = {
-            NOTHING_RAN_FIELD: result.nothing_ran,
-            OUTAGE_FIELD: result.is_outage,
-            MADE_PROGRESS_FIELD: result.made_progress,
-        }
-        fields |= {name: b"1" for name, is_set in flags.items() if is_set}
+        fields |= encode_failure(result.failure)
         if result.transcription:
             is_ok = result.transcription == TRANSCRIPTION_OK
             fault = "" if is_ok else result.transcription[:DETAIL_MAX_CHARS]
             self.batch.extras.append((turn.row, "transcriber", fault.encode(errors="replace")))
             if fault and outcome is Outcome.AUDIO_NOT_UNDERSTOOD:
-                fields[TRANSCRIBER_FAILED_FIELD] = b"1"
+                fields |= encode_failure(Failure(transcriber_failed=True))
         if fields:
             self._add_reply_fields(turn, fields)
         if result.stdout_tail:
@@ -367,7 +353,7 @@ class TurnMachine:
         phase: RunPhase,
         result: RunResult | None,
         work: bytes = b"",
-        safe_stop_ms: int = 0,
+        failure: Failure = NO_FAILURE,
     ) -> None:
         """Apply the run state that the runner reports after a reconnection."""
         turn = self.find_dispatched(turn_id, attempt)
@@ -388,8 +374,8 @@ class TurnMachine:
             # and repeating the attempt resends the same idempotent wake.
             self.turns.orders.prepare.append(turn)
         else:
-            self.apply_interrupt_policy(turn, work, safe_stop_ms)
-            if work or safe_stop_ms:  # the runner keeps both until `forget`
+            self.apply_interrupt_policy(turn, work, failure)
+            if work or failure != NO_FAILURE:  # the runner keeps both until `forget`
                 self.turns.orders.forget.append((turn_id, attempt))
 
     def redispatch_unstarted(self, turn: Turn) -> None:
@@ -408,15 +394,18 @@ class TurnMachine:
         turn.attempt += 1
         self.turns.orders.prepare.append(turn)
 
-    def apply_interrupt_policy(self, turn: Turn, work: bytes = b"", safe_stop_ms: int = 0) -> None:
+    def apply_interrupt_policy(
+        self, turn: Turn, work: bytes = b"", failure: Failure = NO_FAILURE
+    ) -> None:
         """The run is over and its outcome unknown: the source's policy decides."""
         self.turns.mark_changed(turn)
         turn.transition(State.INTERRUPTED)
         # An answer is never repeated: its permission request died with the agent.
         notifies = self.config.on_interrupt is OnInterrupt.NOTIFY or turn.approval is not None
         fields = {WORK_FIELD: work} if work else {}
-        if safe_stop_ms and notifies:  # otherwise the policy itself decides what follows
-            fields[SAFE_STOP_FIELD] = b"%d" % safe_stop_ms
+        if not notifies:  # the policy itself decides what follows
+            failure = Failure(leftovers=failure.leftovers)
+        fields |= encode_failure(failure)
         if fields:
             self._add_reply_fields(turn, fields)
         self.batch.increment("interrupted")
@@ -484,15 +473,18 @@ class TurnMachine:
         self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
         return True
 
-    def finish_cancellation(self, turn: Turn, cost_micros: int = 0, work: bytes = b"") -> None:
+    def finish_cancellation(
+        self, turn: Turn, cost_micros: int = 0, work: bytes = b"", failure: Failure = NO_FAILURE
+    ) -> None:
         """Mark a turn without a live run cancelled, and persist the notices in the same commit."""
         self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
         fields = {COST_FIELD: b"%d" % cost_micros} if cost_micros else {}
         if work and turn.wants_reports:
             fields[waits.ACTIONS_FIELD] = work
-        warning, _ = leftovers.split(work.decode(errors="replace"))
+        warning, _ = failure.split_work(work.decode(errors="replace"))
         if warning:
             fields[WORK_FIELD] = warning.encode()
+            fields |= encode_failure(Failure(leftovers=failure.leftovers))
         if fields:
             self._add_reply_fields(turn, {**(turn.reply_fields or {}), **fields})
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_APPLIED)

@@ -7,25 +7,19 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from corral.core import logs
-from corral.core.wire import attachments, leftovers, status_facts, waits
+from corral.core.wire import attachments, status_facts, waits
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.decisions import CLOSED
+from corral.core.wire.released_texts import find_reset_ms
 from corral.core.wire.status_facts import FACTS_FIELD, Failure, StatusFacts
-from corral.core.wire.usage_limits import find_reset_ms
 from corral.cowboy.domain import (
     COST_FIELD,
     HEARD_FIELD,
-    MADE_PROGRESS_FIELD,
     METADATA_FIELDS,
     NOT_RUN_OUTCOMES,
     NOT_TRANSCRIBED,
-    NOTHING_RAN_FIELD,
     NOTICES,
-    OUTAGE_FIELD,
     RAN_EARLIER,
-    RESET_FIELD,
-    SAFE_STOP_FIELD,
-    TRANSCRIBER_FAILED_FIELD,
     WORK_FIELD,
     Ack,
     Outcome,
@@ -34,6 +28,7 @@ from corral.cowboy.domain import (
     has_earlier_run,
     unpack_id,
 )
+from corral.cowboy.engine.failure_fields import decode_failure
 from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.streams.consumer import BATCH_BYTES, SETTLE_MAX, Effect, Settled, Settlement
@@ -143,6 +138,8 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
                 strings += pair
     if turn.wants_reports and turn.outcome is Outcome.CANCELLED:
         strings += (waits.STARTS_FIELD, str(turn.starts))
+        if leftovers := decode_failure(turn.reply_fields).leftovers:
+            strings += (FACTS_FIELD, StatusFacts(Failure(leftovers=leftovers)).encode())
     elif (turn.wants_reports and turn.slot is not Slot.REPLY) or _is_late_failure(turn):
         strings += (FACTS_FIELD, StatusFacts(_describe_failure(turn)).encode())
     return strings
@@ -153,29 +150,28 @@ def _is_late_failure(turn: Turn) -> bool:
 
 
 def _describe_failure(turn: Turn) -> Failure:
-    """Return a notice's facts. An exec program or an older runner names a reset only in words."""
-    fields = turn.reply_fields or {}
+    """Return a notice's facts. An older runner or program names a reset only in words."""
+    failure = decode_failure(turn.reply_fields)
+    work = (turn.reply_fields or {}).get(WORK_FIELD, b"")
+    _, actions = failure.split_work(work.decode(errors="replace"))
     ran_earlier = has_earlier_run(turn.starts, turn.started_at_ms)
-    _, actions = leftovers.split(fields.get(WORK_FIELD, b"").decode(errors="replace"))
-    return Failure(
+    return replace(
+        failure,
         actions=actions,
         nothing_ran=_failed_before_work(turn) and not ran_earlier,
-        resets_at_ms=int(fields.get(RESET_FIELD, 0)) or find_reset_ms(turn.detail or ""),
+        resets_at_ms=failure.resets_at_ms or find_reset_ms(turn.detail or ""),
         transcriber_failed=_has_transcriber_failed(turn),
-        safe_stop_ms=int(fields.get(SAFE_STOP_FIELD, 0)),
-        is_outage=OUTAGE_FIELD in fields,
-        made_progress=MADE_PROGRESS_FIELD in fields,
     )
 
 
 def _failed_before_work(turn: Turn) -> bool:
     """Whether the turn's last attempt is known to have done nothing."""
-    return turn.outcome is Outcome.START_FAILED or NOTHING_RAN_FIELD in (turn.reply_fields or {})
+    return turn.outcome is Outcome.START_FAILED or decode_failure(turn.reply_fields).nothing_ran
 
 
 def _has_transcriber_failed(turn: Turn) -> bool:
     is_unheard = turn.outcome is Outcome.AUDIO_NOT_UNDERSTOOD
-    return is_unheard and TRANSCRIBER_FAILED_FIELD in (turn.reply_fields or {})
+    return is_unheard and decode_failure(turn.reply_fields).transcriber_failed
 
 
 def _format_work(turn: Turn) -> str:

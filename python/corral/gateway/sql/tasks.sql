@@ -64,7 +64,9 @@ UPDATE tasks SET phase = :phase, generation = generation + 1 WHERE id = :task;
 UPDATE tasks SET stop = 'requested', changed_at_ms = :now_ms WHERE id = :task;
 
 -- name: record_stop
-UPDATE tasks SET stop = :stop, actions = iif(cleared, '', :actions) WHERE id = :task;
+UPDATE tasks SET stop = :stop, actions = iif(cleared, '', :actions),
+                 facts = iif(state = 'canceled' AND NOT cleared, :facts, facts)
+WHERE id = :task;
 
 -- name: describe_state
 UPDATE tasks SET partial = :partial, approval = :approval, expires_at_ms = :expires_at_ms, facts = :facts

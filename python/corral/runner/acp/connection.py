@@ -7,17 +7,20 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from corral.core.failures.kinds import Kind
+from corral.core.failures.resets import LOCAL_ZONE
 from corral.core.shapes import as_object
 from corral.core.system.mounts import is_usable_folder
+from corral.core.wire.status_facts import Failure
 from corral.runner.acp import errors, quotas
 from corral.runner.acp.errors import LoginRequiredError, NotFoundError
-from corral.runner.acp.reset_times import LOCAL_ZONE
 from corral.runner.acp.rpc import RequestError, RequestHandler, RpcPeer
 from corral.runner.acp.work.program import Program
 from corral.runner.acp.workplace import Workplace
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.replies.outcome import FOLDER_MISSING, AgentError, End
+from corral.runner.storage.directories import RETRY_AFTER_RECORD
 from corral.runner.supervision.agent_process import AgentProcess
 from corral.runner.supervision.launcher import Launched, Launcher
 from corral.runner.supervision.store import RecordPhase
@@ -44,7 +47,8 @@ class Connection:
         self.exit = End()
         self.hello: dict[str, Any] = {}  # the response to `initialize`
         self.vendor = Vendor()
-        self.signs = errors.ErrorSigns(plan.environment.get("TZ", LOCAL_ZONE) or "UTC")
+        zone = plan.environment.get("TZ", LOCAL_ZONE) or "UTC"
+        self.signs = errors.ErrorSigns(zone, workplace.channel.locate_record(RETRY_AFTER_RECORD))
         self.is_closing = False
         self.is_sandboxed = launcher.sandbox is not None
         # The variables whose secrets the conversation knows, even if a file changes later.
@@ -134,14 +138,17 @@ class Connection:
             diagnosis = f"{method}: {error} {error.data or ''}"
             if error.code == AUTH_REQUIRED:
                 cause = errors.describe_login(self.vendor.name)
-                raise LoginRequiredError(outcome, cause, diagnosis) from error
+                failure = Failure(kind=Kind.LOGIN)
+                raise LoginRequiredError(outcome, cause, diagnosis, failure) from error
             error_type = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
             text = f"{error.code} {error} {error.data or ''}"
             if self.vendor.is_program_lost(text, as_object(error.data)) or self.has_died():
                 self.kill_adapter()
                 raise ConnectionError from error
-            cause = self.describe_error(method, text, error.data)
-            raise error_type(outcome, cause, diagnosis) from error
+            cause, failure = self.signs.explain(text, error.data, self.vendor.name)
+            if failure.kind == Kind.UNKNOWN and not has_run:
+                cause = f"it refused to set up the conversation; {cause}"
+            raise error_type(outcome, cause, diagnosis, failure) from error
 
     @property
     def can_steer(self) -> bool:
@@ -187,8 +194,10 @@ class Connection:
         if self.vendor.pursues_goals_alone and await self.end_goal(session_id, "pause"):
             await self.notify("session/cancel", sessionId=session_id)
 
-    def describe_error(self, method: str, text: str, data: object = None) -> str:
-        return self.signs.describe(text, data, self.vendor.name) or errors.describe_failure(method)
+    def read_error(self, text: str) -> AgentError:
+        """Return the error that the agent has written as a message."""
+        cause, failure = self.signs.explain(text, None, self.vendor.name)
+        return AgentError(RunOutcome.AGENT_ERROR, cause, text, failure)
 
     async def notify(self, method: str, **params: object) -> None:
         if self._rpc is not None:

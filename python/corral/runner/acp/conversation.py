@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 from corral.core.chat.commands import NOT_RUN
 from corral.core.crashpoints import crashpoint
+from corral.core.failures import texts
+from corral.core.failures.kinds import Kind, Leftover, is_model_error
 from corral.core.wire.work import WorkKind
 from corral.runner import crashpoints
 from corral.runner.acp import errors
@@ -208,9 +210,9 @@ class Conversation:
         error = self.current.result
         if not isinstance(error, AgentError) or error.outcome != RunOutcome.AGENT_ERROR:
             return False
-        needs_login = error.detail.startswith(errors.LOGIN)
-        is_model_error = errors.is_known_cause(error.detail) and not needs_login
-        return (is_model_error or self._failures == 1) and self.account.has_work()
+        kind = error.failure.kind
+        may_need_restart = kind == Kind.LOGIN or not is_model_error(kind)
+        return (self._failures == 1 or not may_need_restart) and self.account.has_work()
 
     def take_cost_micros(self) -> int:
         return self.session.settings.take_cost_micros()
@@ -375,8 +377,8 @@ class Conversation:
                 await self._send_cancel()
         self.questions.cancel_pending()
 
-    def describe_leftovers(self) -> str:
-        return self.stopper.describe_leftovers(self.current, is_closed=self.closing is not None)
+    def list_leftovers(self) -> list[Leftover]:
+        return self.stopper.list_leftovers(self.current, is_closed=self.closing is not None)
 
     def expect_stop(self) -> None:
         """A person has asked for its end, or gets another notice, so `close` posts none."""
@@ -424,12 +426,12 @@ class Conversation:
     def post_leftovers(self, *, has_ended_commands: bool) -> None:
         """Say what outlives a stop at a question, where no turn has a notice to say it in."""
         if has_ended_commands:
-            warning = self.describe_leftovers()
+            leftovers = self.list_leftovers()
         else:
-            warning = self.stopper.describe_background(self.current)
-        if warning and self.late.enabled:
+            leftovers = self.stopper.list_background(self.current)
+        if leftovers and self.late.enabled:
             transcript = self._new_transcript()
-            transcript.add_paragraph(warning)
+            transcript.add_paragraph(texts.describe_leftovers(leftovers))
             self.late.post_transcript(transcript)
 
     def _new_transcript(self) -> Transcript:

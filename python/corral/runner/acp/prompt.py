@@ -6,9 +6,9 @@ from enum import Enum, auto
 from typing import Any, Literal
 
 from corral.core.clock import mono_s
+from corral.core.failures.kinds import is_model_error
 from corral.core.shapes import read_text
 from corral.core.wire import chats
-from corral.runner.acp.errors import is_known_cause
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.questions.allowances import Allowances
 from corral.runner.acp.questions.approvals import Permission, find_plan
@@ -64,6 +64,7 @@ class Prompt:
     turn: str = ""  # the one that sent it
     is_steered: bool = False  # it was sent a correction
     outputs: int = 0  # the updates that come from a model
+    is_end_reported: bool = False  # by a sign, which can follow its response
     has_delegated: bool = False  # it has started a subagent
     expects_reply: bool = False  # it was sent, is no command, and no tool has run
 
@@ -82,13 +83,18 @@ class Prompt:
         return isinstance(self.result, str)
 
     @property
+    def expects_failure(self) -> bool:
+        """Whether the next sign of a failed turn is about this prompt."""
+        return (self.is_running or isinstance(self.result, AgentError)) and not self.is_end_reported
+
+    @property
     def is_uncollected(self) -> bool:
         return self.state is State.UNCOLLECTED
 
     @property
     def has_failed_before_work(self) -> bool:
         """Whether the agent could not use its model, and has reported nothing but that error."""
-        if not isinstance(self.result, AgentError) or not is_known_cause(self.result.detail):
+        if not isinstance(self.result, AgentError) or not is_model_error(self.result.failure.kind):
             return False
         text = read_text(self.last_chunk).strip()
         if text and text in self.result.diagnosis:  # the agent also wrote the error as a message

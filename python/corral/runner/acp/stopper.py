@@ -6,7 +6,7 @@ from collections.abc import Collection
 from enum import Enum, auto
 
 from corral.core.clock import mono_s
-from corral.core.wire import leftovers
+from corral.core.failures.kinds import Leftover
 from corral.core.wire.work import Fate, WorkKind
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.prompt import Prompt
@@ -102,28 +102,27 @@ class Stopper:
             await self.cancel_turn()
         return has_goal
 
-    def describe_leftovers(self, prompt: Prompt, *, is_closed: bool) -> str:
+    def list_leftovers(self, prompt: Prompt, *, is_closed: bool) -> list[Leftover]:
         """After a request's stop, say what goes on, and how to end that too."""
         account = self._account
         is_unreported = prompt.has_delegated and not account.reports_subagents
         may_go_on = is_unreported or account.has_work_inside
-        of_processes = account.processes.describe_leftovers(has_delegated=may_go_on)
-        sentences = [of_processes]
+        leftovers = account.processes.list_leftovers(has_delegated=may_go_on)
         earlier = [] if is_closed else account.list_earlier_work()
-        if earlier and leftovers.EARLIER_RUN not in of_processes:
-            sentences.append(leftovers.EARLIER_WORK)
+        if earlier and Leftover.EARLIER_RUN not in leftovers:
+            leftovers.append(Leftover.EARLIER_WORK)
         is_askers = any(item.origin.sender == prompt.asker for item in earlier)
-        if prompt.chat.place and (is_askers or leftovers.MAY_RUN in of_processes):
-            sentences.append(leftovers.STOP_AGAIN)
-        return " ".join(filter(None, sentences))
+        if prompt.chat.place and (is_askers or Leftover.MAY_RUN in leftovers):
+            leftovers.append(Leftover.STOP_AGAIN)
+        return leftovers
 
-    def describe_background(self, prompt: Prompt) -> str:
+    def list_background(self, prompt: Prompt) -> list[Leftover]:
         """Likewise, after a stop at a question of background work, which ends no command."""
         if not self._account.has_work():
-            return ""
+            return []
         has_commands = bool(self._account.list_items(WorkKind.COMMAND))
-        sentence = leftovers.KEPT if has_commands else leftovers.EARLIER_WORK
-        return f"{sentence} {leftovers.STOP_AGAIN}" if prompt.chat.place else sentence
+        leftover = Leftover.KEPT if has_commands else Leftover.EARLIER_WORK
+        return [leftover, Leftover.STOP_AGAIN] if prompt.chat.place else [leftover]
 
     def choose_method(self, chosen: Collection[Item]) -> Method:
         vendor = self._connection.vendor

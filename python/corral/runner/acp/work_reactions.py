@@ -6,14 +6,15 @@ from dataclasses import dataclass, replace
 from corral.core.clock import wall_ms
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.connection import Connection
+from corral.runner.acp.errors import allow_retry
 from corral.runner.acp.output.late_output import LateOutput
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.work.account import WorkAccount
 from corral.runner.acp.work.record import SCHEDULES
 from corral.runner.acp.workplace import Workplace
-from corral.runner.protocol.messages import RunOutcome, RunResult
+from corral.runner.protocol.messages import RunResult
 from corral.runner.replies.markdown import format_duration
-from corral.runner.replies.outcome import notice
+from corral.runner.replies.outcome import add_facts
 from corral.runner.vendors.work_signs import Sign, Started, Turn, TurnFailed
 
 USE_SCHEDULES = "Use `!schedule` for later work."
@@ -30,9 +31,16 @@ class Reactions:
         """Call it once the account and the transcripts have the message."""
         is_late = self.late.enabled and not prompt.is_running
         for sign in signs:
+            if isinstance(sign, TurnFailed):
+                self.connection.signs.provider_code = sign.code
+            elif is_late and sign in (Turn.STARTED, Turn.ENDED):
+                prompt.is_end_reported = True
             match sign:
                 case Started(kind=WorkKind.TIMER):
                     self._check_timer(sign, prompt)
+                case TurnFailed(error, is_own=False) if prompt.expects_failure:
+                    prompt.is_end_reported = True  # the request's own notice says it
+                    self.late.transcript.remove_ending(error)
                 case TurnFailed(error) if is_late:
                     self.late.post_failure(error, self._build_failure(error))
                 case TurnFailed(error, is_own=True) if self.late.enabled:
@@ -64,11 +72,7 @@ class Reactions:
         return limit_s if prompt.is_running else limit_s - self.late.idle_s
 
     def _build_failure(self, error: str) -> RunResult:
-        cause = self.connection.describe_error("session/prompt", error)
-        failure = replace(
-            notice(RunOutcome.AGENT_ERROR, cause),
-            stderr_tail=error.encode(errors="replace"),
-            made_progress=self.account.log.has_progress,
-        )
-        may_retry = self.connection.plan.auto_continue
-        return self.connection.signs.complete_failure(failure, may_retry=may_retry)
+        result = self.connection.read_error(error).build_notice()
+        result = replace(result, stderr_tail=error.encode(errors="replace"))
+        result = add_facts(result, made_progress=self.account.log.has_progress)
+        return allow_retry(result) if self.connection.plan.auto_continue else result

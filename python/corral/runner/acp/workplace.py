@@ -27,7 +27,13 @@ from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import escape
 from corral.runner.sandbox.confinement import Grant, Sandbox
-from corral.runner.storage.directories import HOSTS_RECORD, MOVED_RECORD, REFUSED_RECORD, Channel
+from corral.runner.storage.directories import (
+    HOSTS_RECORD,
+    MOVED_RECORD,
+    REFUSED_RECORD,
+    RETRY_AFTER_RECORD,
+    Channel,
+)
 from corral.runner.vendors.default import HOST_TOOL
 from corral.runner.vendors.registry import VENDORS
 
@@ -140,6 +146,7 @@ class Workplace:
         egress = Egress(
             granted=self.channel.locate_record(HOSTS_RECORD),
             refused=self.channel.locate_record(REFUSED_RECORD),
+            retry_after=self.channel.locate_record(RETRY_AFTER_RECORD),
         )
         return Grant([self.directory, own, self.uploads.directory], launchers, egress)
 

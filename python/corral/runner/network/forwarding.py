@@ -2,9 +2,11 @@
 
 import contextlib
 import re
+import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
+from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
@@ -12,6 +14,7 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
+from corral.core.failures.waits import parse_retry_after
 from corral.core.http import client
 from corral.core.http.proxies import find_proxy
 from corral.runner.network.hosts import Host, parse_url
@@ -42,7 +45,8 @@ Headers = list[tuple[str, str]]
 class Forwarder:
     """It follows no redirect, and keeps no cookie."""
 
-    def __init__(self, policy: Policy) -> None:
+    def __init__(self, policy: Policy, retry_after: str = "") -> None:
+        self._retry_after = retry_after
         self._policy = policy
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
@@ -74,7 +78,7 @@ class Forwarder:
             return web.Response(status=error.status, reason=str(error), text=f"{error}\n")
         except (aiohttp.ClientError, OSError, ValueError) as error:
             cause = client.find_cause(error)
-            text = cause.text if cause else "the server is unreachable"
+            text = f"{cause.text} ({cause.code})" if cause else "the server is unreachable"
             return web.Response(status=HTTPStatus.BAD_GATEWAY, text=f"Corral's proxy: {text}\n")
 
     async def _call_api(self, route: Route, request: web.BaseRequest) -> web.StreamResponse:
@@ -98,11 +102,19 @@ class Forwarder:
             headers = [(name, _hide_key(route, value)) for name, value in copied]
             if response.status < HTTPStatus.MULTIPLE_CHOICES:
                 return await _stream(request, response, headers)
+            self._record_wait(response.headers)
             # Some servers quote a key that they reject.
             text = _hide_key(route, (await _read_error(response)).decode("latin-1"))
             return web.Response(
                 status=response.status, headers=headers, body=text.encode("latin-1")
             )
+
+    def _record_wait(self, headers: Mapping[str, str]) -> None:
+        """Agents do not pass on an error's `Retry-After`."""
+        wait_s = parse_retry_after(headers.get("Retry-After", ""), headers.get("Date", ""))
+        if self._retry_after and wait_s > 0:
+            with contextlib.suppress(OSError):
+                Path(self._retry_after).write_text(str(time.time() + wait_s))
 
     async def _fetch_plain(self, request: web.BaseRequest) -> web.StreamResponse:
         target = request.raw_path

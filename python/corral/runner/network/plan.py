@@ -30,3 +30,4 @@ class Egress(NamedTuple):
     refused: Path | None = None  # where its proxy lists what it refuses
     uses_keys: bool = True
     logs_in: bool = False
+    retry_after: Path | None = None  # where its proxy notes until when a model asks to wait

@@ -24,4 +24,5 @@ class Spec(TypedDict):
     closed: list[str]
     granted: str  # a file with further hosts, or nothing
     logs: list[str]  # the files that list refusals
+    retry_after: str  # see `Egress`
     variables: dict[str, str]  # the operator's own proxy and certificates

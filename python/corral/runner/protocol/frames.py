@@ -48,6 +48,9 @@ class Fields:
     def __init__(self, fields: Mapping[str, object]) -> None:
         self._fields = fields
 
+    def select(self, keys: tuple[str, ...]) -> dict[str, object]:
+        return {key: self._fields[key] for key in keys if key in self._fields}
+
     def text(self, key: str) -> str:
         value = self._fields.get(key)
         if not isinstance(value, str):

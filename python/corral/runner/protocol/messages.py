@@ -21,6 +21,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 
+from corral.core.wire.status_facts import NO_FAILURE, Failure, read_failure
 from corral.runner.protocol import frames
 from corral.runner.protocol.frames import Fields
 from corral.runner.protocol.request_parts import RequestParts
@@ -96,13 +97,9 @@ class RunResult:
     cost_micros: int = 0  # in millionths of the currency that the agent reports
     heard: bytes = field(default=b"", repr=False)  # the transcript of audio, and a notice's notes
     work: bytes = field(default=b"", repr=False)  # lists the tool calls of an unfinished prompt
-    resets_at_ms: int = 0  # the end of the usage limit that it failed at
-    nothing_ran: bool = False  # the agent has started, but is known to have failed before any work
     transcription: str = ""  # if a transcriber has run: `TRANSCRIPTION_OK`, or how it failed
-    safe_stop_ms: int = 0  # see `core.wire.status_facts.Failure`
     own_turns: int = 0  # of late output; see `core.wire.status_facts.StatusFacts`
-    is_outage: bool = False  # see `core.wire.status_facts.Failure`
-    made_progress: bool = False  # likewise
+    failure: Failure = NO_FAILURE
 
     @property
     def blank(self) -> bool:
@@ -236,7 +233,7 @@ class RunState:
     state: RunPhase
     result: RunResult | None
     work: bytes = field(default=b"", repr=False)  # of an unknown run; see `RunResult`
-    safe_stop_ms: int = 0  # likewise
+    failure: Failure = NO_FAILURE  # likewise
 
 
 @dataclass(frozen=True, slots=True)
@@ -396,15 +393,10 @@ _OMITTED_IF_EMPTY = frozenset(
         "withdrawn",
         "phase",
         "facts",
-        "resets_at_ms",
-        "nothing_ran",
         "transcription",
         "thread",
         "chat",
         "reads_settings",
-        "safe_stop_ms",
-        "is_outage",
-        "made_progress",
     }
 )
 
@@ -414,6 +406,9 @@ def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[s
     for name in message.__match_args__:
         value = getattr(message, name)
         if not value and name in _OMITTED_IF_EMPTY:
+            continue
+        if isinstance(value, Failure):  # its keys stand beside the others, where 0.8 reads them
+            fields |= value.list_known()
             continue
         if isinstance(value, bytes):
             value = frames.base64_text(value)
@@ -505,13 +500,9 @@ def _decode_result(frame: Fields) -> RunResult:
         cost_micros=frame.number_or_zero("cost_micros"),
         heard=frame.octets_or_none("heard") or b"",
         work=frame.octets_or_none("work") or b"",
-        resets_at_ms=frame.number_or_zero("resets_at_ms"),
-        nothing_ran=frame.raw("nothing_ran") is True,
         transcription=frame.text_or_empty("transcription"),
-        safe_stop_ms=frame.number_or_zero("safe_stop_ms"),
         own_turns=frame.number_or_zero("own_turns"),
-        is_outage=frame.raw("is_outage") is True,
-        made_progress=frame.raw("made_progress") is True,
+        failure=_decode_failure(frame),
     )
 
 
@@ -521,7 +512,11 @@ def _decode_state(frame: Fields) -> RunState:
     result = _decode_result(frame.inner("result")) if finished else None
     work = frame.octets_or_none("work") or b""
     turn, attempt = _decode_run(frame)
-    return RunState(turn, attempt, state, result, work, frame.number_or_zero("safe_stop_ms"))
+    return RunState(turn, attempt, state, result, work, _decode_failure(frame))
+
+
+def _decode_failure(frame: Fields) -> Failure:
+    return read_failure(frame.select(Failure.__match_args__) or None) or NO_FAILURE
 
 
 def _decode_runs(frame: Fields) -> tuple[tuple[str, int], ...]:

@@ -4,9 +4,11 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from typing import Any
 
 from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment, AttachmentError
+from corral.core.wire.status_facts import NO_FAILURE, Failure
 from corral.runner.protocol.messages import REPLY_OUTCOMES, RunOutcome, RunResult
 from corral.runner.protocol.plan import OutputRules
 from corral.runner.replies.redaction import Secrets, add_withheld_note
@@ -21,11 +23,21 @@ _CRASHES = frozenset({RunOutcome.EXIT_NONZERO, RunOutcome.AGENT_ERROR, RunOutcom
 class AgentError(Exception):
     """A prompt failed. `detail` goes to the sender, `diagnosis` only to the operator."""
 
-    def __init__(self, outcome: RunOutcome, detail: str = "", diagnosis: str = "") -> None:
+    def __init__(
+        self,
+        outcome: RunOutcome,
+        detail: str = "",
+        diagnosis: str = "",
+        failure: Failure = NO_FAILURE,
+    ) -> None:
         super().__init__(detail)
         self.outcome = outcome
         self.detail = detail
         self.diagnosis = diagnosis
+        self.failure = failure
+
+    def build_notice(self) -> RunResult:
+        return RunResult(self.outcome, b"", self.detail, went=True, failure=self.failure)
 
 
 class Cause(StrEnum):
@@ -60,6 +72,11 @@ class _NotAReplyError(Exception):
 def notice(outcome: RunOutcome, detail: str = "", *, went: bool = True) -> RunResult:
     """Return a result without a reply. The daemon words it as a notice to the sender."""
     return RunResult(outcome, b"", detail, went)
+
+
+def add_facts(result: RunResult, **facts: Any) -> RunResult:
+    """Return the result with these fields of its failure changed."""
+    return replace(result, failure=replace(result.failure, **facts))
 
 
 def classify(rules: OutputRules, end: End, output: bytes) -> RunResult:

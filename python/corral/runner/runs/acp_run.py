@@ -13,15 +13,17 @@ from pathlib import PurePath
 from typing import NamedTuple
 
 from corral.core import logs
-from corral.core.clock import mono_s, wall_ms
+from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
-from corral.core.wire import leftovers
+from corral.core.failures import texts
+from corral.core.failures.kinds import Kind, Leftover, Obstacle
+from corral.core.text import join_paragraphs
 from corral.core.wire.decisions import FORM_SUFFIX
 from corral.core.wire.status_facts import StatusFacts
 from corral.runner import crashpoints
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
-from corral.runner.acp.errors import explain_missing_program
+from corral.runner.acp.errors import allow_retry, explain_missing_program
 from corral.runner.acp.output import retry_notes
 from corral.runner.acp.pool import Pool
 from corral.runner.acp.questions import open_questions
@@ -40,6 +42,7 @@ from corral.runner.replies.outcome import (
     AgentError,
     Cause,
     add_diagnostics,
+    add_facts,
     notice,
     with_attachments,
 )
@@ -56,7 +59,6 @@ WITHDRAWAL_REPEAT_MAX_S = open_questions.WITHDRAWAL_REPEAT_MAX_S
 
 COMPACTED = "The agent compacted the conversation."
 NO_REPLY = "The agent ended without a reply."
-EMPTY_RESPONSE = "its model returned nothing; retry, or choose another model with !model"
 _STOP_NOTES = {
     "max_tokens": "The agent stopped at the model's output limit. "
     "Ask it to continue, or to work in smaller parts.",
@@ -153,20 +155,22 @@ class AcpRun(BaseRun):
         if result is None:
             result = await self._follow(conversation)
 
-        was_settled = conversation.work.is_settled
+        obstacle = conversation.work.find_obstacle()
         conversation.work.drop_mark()
-        warning = await self._settle_processes(conversation, result)
+        leftovers = await self._settle_processes(conversation, result)
         is_shut_down = self._cause is Cause.STOP and result.outcome == RunOutcome.KILLED
-        if is_shut_down and self._pool.is_restarting and was_settled:
-            conversation.work.leave_mark()
+        if is_shut_down:
+            conversation.work.leave_mark(
+                obstacle if self._pool.is_restarting else Obstacle.SHUTDOWN
+            )
         if missing := _find_missing_program(conversation.connection, result):
             result = notice(RunOutcome.START_FAILED, missing)
         elif result.outcome == RunOutcome.EXIT_NONZERO:
             result = self._explain_exit(conversation.connection)
         stdout, stderr = self._collect_output(conversation)
         result = self._complete_result(conversation, result)
-        work = leftovers.join(warning, result.work.decode())
-        result = replace(result, work=work.encode())
+        work = join_paragraphs(texts.describe_leftovers(leftovers), result.work.decode())
+        result = add_facts(replace(result, work=work.encode()), leftovers=" ".join(leftovers))
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
 
     def _collect_output(self, conversation: Conversation) -> tuple[bytes, bytes]:
@@ -189,7 +193,7 @@ class AcpRun(BaseRun):
         if conversation.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         result = self._add_retry_facts(conversation, result)
-        if result.safe_stop_ms:
+        if result.failure.safe_stop_ms:
             notes = result.heard or prompt.transcript.split_notes()[0]
             retry_notes.store_notes(
                 conversation.workplace.channel, notes, prompt.transcript.settings_reply
@@ -197,39 +201,44 @@ class AcpRun(BaseRun):
         result = replace(result, work=self._settle_work(conversation, result))
         is_early = prompt.has_failed_before_work and not (self._is_answer or result.work)
         if result.outcome == RunOutcome.AGENT_ERROR and is_early:
-            result = replace(result, nothing_ran=True)
+            result = add_facts(result, nothing_ran=True)
         return result
 
-    async def _settle_processes(self, conversation: Conversation, result: RunResult) -> str:
+    async def _settle_processes(
+        self, conversation: Conversation, result: RunResult
+    ) -> list[Leftover]:
         """Stop what must not outlive the turn. Return what its notice says about the rest."""
-        if result.outcome in REPLY_OUTCOMES or result.detail == EMPTY_RESPONSE:
-            return ""
+        if result.outcome in REPLY_OUTCOMES or result.failure.kind == Kind.EMPTY_RESPONSE:
+            return []
         is_cancelled = result.outcome == RunOutcome.KILLED and self._cause is Cause.KILL
         if is_cancelled or result.outcome == RunOutcome.TIMEOUT:
             if not await conversation.cancel():
                 await self._pool.stop(conversation)
-            return conversation.describe_leftovers()
+            return conversation.list_leftovers()
         if result.outcome == RunOutcome.AGENT_ERROR and conversation.stays_after_error():
-            return leftovers.KEPT
+            return [Leftover.KEPT]
         account = conversation.account
         if result.outcome == RunOutcome.AGENT_ERROR and not (
             account.has_own_calls or account.has_work()
         ):
             conversation.expect_stop()  # a turn of its own may have begun, but has done nothing
         await self._pool.stop(conversation)
-        return ""
+        return []
 
     def _add_retry_facts(self, conversation: Conversation, result: RunResult) -> RunResult:
         """Only a kill needs proof. After an error, the agent is alive and knows what still runs."""
         if result.outcome not in (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO):
             return result
         may_retry = self._plan.auto_continue and not self.ending
-        result = replace(result, made_progress=conversation.work.has_progress)
+        result = add_facts(result, made_progress=conversation.work.has_progress)
         if result.outcome == RunOutcome.AGENT_ERROR:
-            return conversation.connection.signs.complete_failure(result, may_retry=may_retry)
-        if may_retry and conversation.work.is_settled:
-            return replace(result, safe_stop_ms=wall_ms())
-        return result
+            return allow_retry(result) if may_retry else result
+        result = add_facts(result, kind=Kind.KILLED)
+        if not may_retry:
+            return result
+        if obstacle := conversation.work.find_obstacle():
+            return add_facts(result, obstacle=obstacle)
+        return allow_retry(result)
 
     def _settle_work(self, conversation: Conversation, result: RunResult) -> bytes:
         """Return the list of tool calls for a notice. After a question, the list goes on."""
@@ -343,7 +352,7 @@ class AcpRun(BaseRun):
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
         if isinstance(ended_with, AgentError):
-            return notice(ended_with.outcome, ended_with.detail)
+            return ended_with.build_notice()
         if conversation.has_exited:
             return notice(RunOutcome.EXIT_NONZERO)
         if permission := conversation.find_open_request():
@@ -423,8 +432,9 @@ class AcpRun(BaseRun):
         conversation.attach_schedule_requests()
         if self._has_returned_nothing(conversation):
             notes, _ = transcript.split_notes()
-            failure = notice(RunOutcome.AGENT_ERROR, EMPTY_RESPONSE)
-            return replace(failure, heard=notes, nothing_ran=True)
+            failure = notice(RunOutcome.AGENT_ERROR, texts.CAUSES[Kind.EMPTY_RESPONSE])
+            failure = add_facts(failure, kind=Kind.EMPTY_RESPONSE, nothing_ran=True)
+            return replace(failure, heard=notes)
         text, files = transcript.build_reply()
         if not (text.strip() or files):  # a clean stop does not show that anything was done
             text = NO_REPLY.encode()[: rules.reply_max_bytes]
@@ -444,7 +454,7 @@ class AcpRun(BaseRun):
             program = PurePath(self._plan.command[0]).name
             return notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
         if connection.has_outlived_program:
-            return notice(RunOutcome.EXIT_NONZERO, "its program was killed, or has crashed")
+            return notice(RunOutcome.EXIT_NONZERO, texts.CAUSES[Kind.KILLED])
         process = connection.process
         if process is not None and process.stdout.overflowed:
             detail = f"an ACP message of more than {MESSAGE_MAX_BYTES} bytes"

@@ -19,7 +19,7 @@ from corral.runner.protocol.messages import (
     RunPhase,
     RunResult,
 )
-from corral.runner.replies.outcome import Cause, notice
+from corral.runner.replies.outcome import Cause, add_facts, notice
 from corral.runner.replies.quiet import QUIET_REPLY, is_quiet_word
 from corral.runner.runs.base_run import BaseRun
 from corral.runner.runs.exec_run import ExecRun
@@ -135,9 +135,8 @@ class VoiceRun(BaseRun):
             on_ready()
         else:  # nothing is left for the agent, so its run ends at the barrier
             refusal = notice(RunOutcome.AUDIO_NOT_UNDERSTOOD, fault or hearings[0].problem)
-            self._refusal = replace(
-                refusal, stderr_tail=self._fault_stderr or stderr, nothing_ran=bool(fault)
-            )
+            refusal = add_facts(refusal, nothing_ran=bool(fault))
+            self._refusal = replace(refusal, stderr_tail=self._fault_stderr or stderr)
             self._run.end(Cause.KILL, "")
 
     def _pass_on(self, hearings: list[Hearing]) -> None:

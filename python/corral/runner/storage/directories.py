@@ -20,6 +20,7 @@ RETENTION_S = 7 * 86_400  # of uploads, lists of tool calls, and a one-off conve
 DRAFT = "new"  # the suffix of a file that is being written
 HOSTS_RECORD = "hosts"  # that a person has granted
 REFUSED_RECORD = "refused-hosts"
+RETRY_AFTER_RECORD = "retry-after"
 HOME_RECORD = "home"
 GROUP_HOME_RECORD = "group-home"  # of a lineage's first conversation
 MOVED_RECORD = "moved"  # to another home, until the chat has been told
@@ -36,6 +37,7 @@ _SESSION_RECORDS = (
     "refusal",
     HOSTS_RECORD,
     REFUSED_RECORD,
+    RETRY_AFTER_RECORD,
     MOVED_RECORD,
 )
 _OTHER_RECORDS = (

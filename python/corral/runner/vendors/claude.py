@@ -11,7 +11,6 @@ from corral.runner.vendors import claude_branches, claude_work
 from corral.runner.vendors.default import (
     HOST_SERVER,
     HOST_TOOL,
-    Failure,
     HomePath,
     Mark,
     SharedCommand,
@@ -56,15 +55,6 @@ _INSUFFICIENT_ARGUMENTS: Final = {
     "WebFetch": (),
     "WebSearch": (),
     "Write": ("file_path",),
-}
-_FAILURES: Final = {
-    "authentication_failed": Failure.LOGIN,
-    "billing_error": Failure.CREDIT,
-    "max_output_tokens": Failure.OUTPUT_LIMIT,
-    "model_not_found": Failure.MODEL,
-    "overloaded": Failure.SERVER,
-    "rate_limit": Failure.LIMIT,
-    "server_error": Failure.SERVER,
 }
 
 
@@ -266,10 +256,8 @@ class Claude(Vendor):
         if is_isolated or item.get("title") in ("EnterWorktree", "ExitWorktree"):
             yield Mark.DIRECTORY_CHANGE
 
-    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
-        if "context window" in text:  # it has the kind of the output limit
-            return None
-        return _FAILURES.get(str(data.get("errorKind")))
+    def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
+        return str(data.get("errorKind") or "")
 
     def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
         match as_object(update.get("_meta")).get("_claude/rateLimit"):  # not in a first prompt

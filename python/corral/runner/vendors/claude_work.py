@@ -46,7 +46,8 @@ def read_sdk_message(message: Mapping[str, Any]) -> list[Sign]:
         case {"subtype": "session_state_changed"}:
             return [Turn.STARTED]
         case {"type": "result", "is_error": True, "result": str(error)}:
-            return [TurnFailed(error, as_object(message.get("origin")).get("kind") in OWN_ORIGINS)]
+            is_own = as_object(message.get("origin")).get("kind") in OWN_ORIGINS
+            return [TurnFailed(error, is_own, str(message.get("api_error_code") or ""))]
     return []
 
 

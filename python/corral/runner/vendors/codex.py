@@ -23,7 +23,6 @@ from corral.runner.vendors.codex_calls import find_arguments
 from corral.runner.vendors.default import (
     AsyncForm,
     CommandFacts,
-    Failure,
     HomePath,
     Mark,
     SharedCommand,
@@ -365,13 +364,11 @@ class Codex(Vendor):
             return dict(zip(sources, targets, strict=True))
         return {}
 
-    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
-        if data.get("reason") == "thread_active_writer" or "has an active writer" in text:
-            return Failure.SESSION_IN_USE
-        is_over_quota = text.startswith(_QUOTA_CODE)
-        if not is_over_quota and data.get("codexErrorInfo") != "usageLimitExceeded":
-            return None
-        return Failure.CREDIT if "Quota exceeded" in text else Failure.LIMIT
+    def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
+        code = str(data.get("codexErrorInfo") or data.get("reason") or "")
+        if text.startswith(_QUOTA_CODE) or code == "usageLimitExceeded":
+            return "insufficient_quota" if "Quota exceeded" in text else "usageLimitExceeded"
+        return code
 
 
 def _pair_neighbours(locations: list[str], diffs: list[dict[str, Any]]) -> dict[str, str]:

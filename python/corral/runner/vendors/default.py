@@ -81,16 +81,6 @@ class Mark(Enum):
     SECRET = auto()
 
 
-class Failure(Enum):
-    LOGIN = auto()
-    CREDIT = auto()
-    LIMIT = auto()
-    MODEL = auto()
-    OUTPUT_LIMIT = auto()
-    SERVER = auto()
-    SESSION_IN_USE = auto()
-
-
 class Vendor:
     """The quirks of one agent process. `name` and `version` are from its `initialize` response."""
 
@@ -311,8 +301,9 @@ class Vendor:
         """Return the arguments that say only what the call's diffs say."""
         return ()
 
-    def classify_error(self, text: str, data: Mapping[str, Any]) -> Failure | None:
-        return None
+    def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
+        """Return the agent's own code for an error, for `core.failures.classifier`."""
+        return ""
 
     def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
         """Return the kind and Unix reset time of a usage limit. Both are empty once it is over."""

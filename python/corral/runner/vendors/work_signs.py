@@ -37,6 +37,7 @@ class TurnFailed(NamedTuple):
 
     error: str
     is_own: bool = False  # the turn was no prompt's, even if a prompt is open
+    code: str = ""  # the provider's
 
 
 class Turn(Enum):

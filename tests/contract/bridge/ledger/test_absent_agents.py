@@ -10,7 +10,9 @@ from corral.bridge.intake import room_notices
 from corral.bridge.ledger import waits as notices
 from corral.bridge.matrix.messages import PARTIAL, PLACEHOLDER
 from corral.bridge.worker import cancellations, poll, waits
-from corral.core.wire import leftovers
+from corral.core.failures.kinds import Leftover
+from corral.core.failures.texts import LEFTOVERS
+from corral.core.wire.status_facts import Failure
 from corral.core.wire.waits import Wait
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
@@ -300,19 +302,27 @@ async def test_a_hung_agent_times_out_with_its_actions(chat, card, settings, tim
 
 
 @quick
-@pytest.mark.parametrize("is_confirmed", [True, False])
-async def test_a_cancellation_says_what_may_still_run(chat, is_confirmed):
+@pytest.mark.parametrize(
+    ("warning", "failure"),
+    [
+        ("Any words.", Failure(leftovers="kept")),
+        (LEFTOVERS[Leftover.EARLIER_RUN], None),
+        (cancellations.UNCONFIRMED, None),
+    ],
+)
+async def test_a_cancellation_says_what_may_still_run(chat, warning, failure):
+    is_confirmed = warning != cancellations.UNCONFIRMED
+
     async def cancel(_agent, task_id):
         view = ports.TaskView(task_id, "c", ports.TaskState.CANCELED, cost_pending=not is_confirmed)
-        actions = leftovers.join(leftovers.EARLIER_RUN, "Ran `make`.") if is_confirmed else ""
-        return ports.Canceled(replace(view, actions=actions))
+        actions = f"{warning}\n\nRan `make`." if is_confirmed else ""
+        return ports.Canceled(replace(view, actions=actions, failure=failure))
 
     chat.agent.cancel = cancel
     await chat.start(**FAST)
     asked = await start_task(chat)
     await chat.write("!cancel")
     assert await chat.outcome(asked) == "task_canceled"
-    warning = leftovers.EARLIER_RUN if is_confirmed else cancellations.UNCONFIRMED
     assert chat.find_posts(f"Canceled by {ALICE}. {warning}")
     assert not chat.find_posts("Ran `make`.")
 

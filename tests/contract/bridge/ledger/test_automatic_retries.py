@@ -44,6 +44,12 @@ def script_failures(agent):
         "limit": ("agent_error", limit),
         "progress": ("agent_error", replace(limit, actions=DONE, made_progress=True)),
         "outage": ("agent_error", Failure(safe_stop_ms=now_ms, is_outage=True)),
+        "rate": ("agent_error", Failure(kind="rate_limit", safe_stop_ms=now_ms)),
+        "after": ("agent_error", replace(limit, kind="rate_limit")),
+        "days": ("agent_error", replace(limit, kind="rate_limit", resets_at_ms=now_ms * 2)),
+        "newer": ("agent_error", replace(limit, kind="of_a_later_release")),
+        "repeated": ("agent_error", Failure(kind="repeated")),
+        "command": ("interrupted", Failure(DONE, obstacle="command")),
         "inside": ("interrupted", Failure(DONE)),
         "old": ("interrupted", Failure(DONE, safe_stop_ms=now_ms - 2 * HOUR_MS)),
         "weekly": ("agent_error", replace(limit, resets_at_ms=now_ms + 7 * HOUR_MS)),
@@ -145,6 +151,31 @@ async def test_a_night_of_failures_has_three_short_notices_and_no_fault(chat):
     assert (len(notices), answer) == (3, "all done")
     assert len(" ".join(notices).split()) < 40
     assert await count_faults(chat) == (0, 0)
+
+
+@quick
+async def test_a_rate_limit_is_waited_out_but_never_less_than_the_server_asks(chat):
+    await chat.start()
+    await fail(chat, "fail rate,after,days")
+    left = "SELECT retry_at - created_at FROM bridge_delegations WHERE terminal_at IS NULL"
+    for minutes in (2, 60):
+        assert round((await chat.ledger.fetchval(left)).total_seconds() / 60) == minutes
+        await make_due(chat)
+    first, last = list_posts(chat)
+    assert first == "The model's rate limit is reached. I will keep trying; `!stop` cancels."
+    assert "over six hours" in last
+
+
+@quick
+async def test_the_facts_decide_what_a_notice_without_a_retry_says(chat):
+    await chat.start()
+    for name in ("command", "newer", "repeated"):
+        await fail(chat, f"fail {name}")
+        assert await chat.ledger.fetchval(IDLE)
+    command, newer, repeated = list_posts(chat)
+    assert "I will not continue by myself, because a command was running." in command
+    assert "!retry" in newer
+    assert "!retry" not in repeated
 
 
 async def test_an_outage_is_tried_four_more_times(chat):

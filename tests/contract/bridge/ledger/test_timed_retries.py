@@ -12,9 +12,9 @@ from corral.bridge.incoming import Refusal
 from corral.bridge.intake import pipeline
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.worker.usage_limits import format_when
+from corral.core.failures.texts import format_reset
 from corral.core.sqlfiles import load_sql
 from corral.core.times.recurrence import parse_whole
-from corral.core.wire.usage_limits import describe_limit
 from tests.contract.bridge.ledger.chat import DIRECT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 
@@ -57,7 +57,8 @@ async def test_the_suggested_command_means_the_reset_time(chat, monkeypatch):
 
     async def reach_limit(submission):
         view = (await send(submission)).view
-        return ports.Task(replace(view, notice="agent_error", text=describe_limit("usage", reset)))
+        text = f"its usage limit is reached, and resets on {format_reset(reset)}"
+        return ports.Task(replace(view, notice="agent_error", text=text))
 
     monkeypatch.setattr(chat.agent, "send", reach_limit)
     chat.server.responses[f"profile/{ALICE}"] = lambda: web.json_response({"m.tz": "Asia/Tokyo"})

@@ -112,11 +112,16 @@ def test_an_answer_passes_a_full_backlog_of_newcomers():
     ("outcome", "detail", "fields", "failure"),
     [
         ("start_failed", "", {}, Failure(nothing_ran=True)),
-        ("exit_nonzero", "", {"nothing_ran": True}, Failure(nothing_ran=True)),
-        ("agent_error", "", {"is_outage": True}, Failure(is_outage=True)),
-        ("agent_error", "", {"made_progress": True}, Failure(made_progress=True)),
+        ("exit_nonzero", "", {"failure": Failure(nothing_ran=True)}, Failure(nothing_ran=True)),
+        ("agent_error", "", {"failure": Failure(is_outage=True)}, Failure(is_outage=True)),
+        ("agent_error", "", {"failure": Failure(made_progress=True)}, Failure(made_progress=True)),
         ("audio_not_understood", "", {"transcription": "slow"}, Failure(transcriber_failed=True)),
-        ("agent_error", "", {"work": b"Ran.", "resets_at_ms": 7}, Failure("Ran.", resets_at_ms=7)),
+        (
+            "agent_error",
+            "",
+            {"work": b"Ran.", "failure": Failure(resets_at_ms=7)},
+            Failure("Ran.", resets_at_ms=7),
+        ),
         (
             "exit_nonzero",
             "asks to wait 2 h, until 2100-01-01 00:00 UTC",
@@ -145,7 +150,9 @@ def test_a_safe_stop_is_reported_only_if_no_policy_acts_on_the_turn(policy, sent
     model = ModelDeployment(runner="acp", on_interrupt=policy)
     turn = model.turn(ask(model, b"red")).id
     model.runner.runs.clear()
-    model.runner.events.append(RunState(turn, 1, RunPhase.UNKNOWN, None, b"", 7))
+    model.runner.events.append(
+        RunState(turn, 1, RunPhase.UNKNOWN, None, b"", Failure(safe_stop_ms=7))
+    )
     model.talk()
     model.settle_all()
     assert [decode(one["corral_facts"]).failure.safe_stop_ms for one in model.redis.outbox] == sent

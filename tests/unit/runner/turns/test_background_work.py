@@ -91,7 +91,7 @@ async def test_a_call_is_finished_only_once_its_work_has_ended(runner, command, 
     assert result.outcome == "exit_nonzero"
     assert result.work.decode().partition(":")[0] == heading
     assert ("Finished" in result.work.decode()) == (heading == "Finished")
-    assert bool(result.safe_stop_ms) == (heading == "Finished")
+    assert bool(result.failure.safe_stop_ms) == (heading == "Finished")
 
 
 async def test_a_stop_ends_only_its_senders_earlier_work_in_that_conversation(runner):
@@ -151,7 +151,7 @@ async def test_the_death_of_the_program_is_the_death_of_the_agent(runner, monkey
     await until_true(lambda: not is_alive(program), WAIT_S, "the program's end")
     runner.resume_agent()
     result = (await runner.wait_for(Finished)).result
-    assert (result.outcome, bool(result.safe_stop_ms)) == ("exit_nonzero", True)
+    assert (result.outcome, bool(result.failure.safe_stop_ms)) == ("exit_nonzero", True)
 
     program = int(await say(runner, f"{subagent('started')}\nshow program"))
     os.kill(program, signal.SIGKILL)
@@ -165,10 +165,10 @@ async def test_an_error_in_a_turn_of_its_own_is_a_failure_and_no_report(runner):
     await runner.start(command=CLAUDE, late_output=True, auto_continue=True)
     error = "You've hit your limit"
     await say(runner, f"end\n{error}\n{sdk_message(type='result', is_error=True, result=error)}")
-    failure = (await runner.continue_late()).result
-    assert (failure.outcome, failure.reply) == ("agent_error", b"")
-    assert "usage limit" in failure.detail
-    assert failure.safe_stop_ms
+    notice = (await runner.continue_late()).result
+    assert (notice.outcome, notice.reply) == ("agent_error", b"")
+    assert "usage limit" in notice.detail
+    assert notice.failure.safe_stop_ms
 
 
 async def test_such_an_error_during_a_prompt_follows_the_reply(runner):
@@ -176,8 +176,12 @@ async def test_such_an_error_during_a_prompt_follows_the_reply(runner):
     origin = {"kind": "task-notification"}
     failure = sdk_message(type="result", is_error=True, result="overloaded", origin=origin)
     assert await say(runner, f"I will push.\noverloaded\n{failure}") == "I will push."
-    failure = (await runner.wait_for(Late)).result
-    assert (failure.outcome, failure.is_outage, failure.safe_stop_ms) == ("agent_error", True, 0)
+    notice = (await runner.wait_for(Late)).result
+    assert (notice.outcome, notice.failure.is_outage, notice.failure.safe_stop_ms) == (
+        "agent_error",
+        True,
+        0,
+    )
 
 
 async def test_turns_that_post_nothing_still_reach_the_producer(runner, monkeypatch):

@@ -31,25 +31,27 @@ WRITTEN = write_call(rawInput={"file_path": "a", "content": ""})
 
 
 @pytest.mark.parametrize(
-    ("steps", "settings", "is_safe"),
+    ("steps", "settings", "obstacle"),
     [
-        ("tool edit a", {}, True),
-        ("fail execute a\nthinking", {}, True),
-        (f"tool edit a\n{START}", {}, False),
-        ("fail execute a", {}, False),
-        ("thinking", {}, True),
-        ("tool read a", {}, True),
-        (DRAFT, {}, True),
-        (f"{DRAFT}\n{WRITTEN}", {}, False),
-        (f"{START}\n{DRAFT}", {}, False),
-        ("tool edit a", {"auto_continue": False}, False),
-        ("tool edit a", {"command": [*STUB, "claude-agent-acp", "0.49.0"]}, False),
+        ("tool edit a", {}, None),
+        ("fail execute a\nthinking", {}, None),
+        (f"tool edit a\n{START}", {}, "open_call"),
+        ("fail execute a", {}, "open_call"),
+        (START.replace("read", "execute"), {}, "command"),
+        ("thinking", {}, None),
+        ("tool read a", {}, None),
+        (DRAFT, {}, None),
+        (f"{DRAFT}\n{WRITTEN}", {}, "open_call"),
+        (f"{START}\n{DRAFT}", {}, "open_call"),
+        ("tool edit a", {"auto_continue": False}, ""),
+        ("tool edit a", {"command": [*STUB, "claude-agent-acp", "0.49.0"]}, "no_proof"),
     ],
 )
-async def test_a_crash_is_a_safe_stop_only_between_calls(runner, steps, settings, is_safe):
+async def test_a_crash_is_a_safe_stop_only_between_calls(runner, steps, settings, obstacle):
     await runner.start(**{"command": CLAUDE, "auto_continue": True} | settings)
     result = await runner.run(f"{steps}\nsync\n{CRASH}")
-    assert (result.outcome, bool(result.safe_stop_ms)) == ("exit_nonzero", is_safe)
+    assert (result.outcome, bool(result.failure.safe_stop_ms)) == ("exit_nonzero", obstacle is None)
+    assert result.failure.obstacle == (obstacle or "")
     assert not list(runner.channels.glob("work-*/*/*.settled.txt"))
 
 
@@ -57,20 +59,21 @@ async def test_an_earlier_command_that_still_runs_has_an_unknown_result(runner):
     await runner.start(command=CLAUDE, auto_continue=True)
     await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
     result = await runner.run(f"tool read a\nsync\n{CRASH}")
-    assert (result.outcome, result.safe_stop_ms) == ("exit_nonzero", 0)
+    assert (result.outcome, result.failure.safe_stop_ms) == ("exit_nonzero", 0)
+    assert result.failure.obstacle == "background_work"
 
 
 async def test_an_earlier_command_that_has_exited_is_no_obstacle(runner):
     await runner.start(command=CLAUDE, auto_continue=True)
     pid = await runner.say("sh sleep 600 >/dev/null 2>&1 & echo $!")
     end = f"sh kill {pid}; while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
-    assert (await runner.run(f"{end}\nsync\ntool read a\nsync\n{CRASH}")).safe_stop_ms
+    assert (await runner.run(f"{end}\nsync\ntool read a\nsync\n{CRASH}")).failure.safe_stop_ms
 
 
 async def test_the_next_runner_trusts_only_a_mark_of_this_boot(runner):
     async def read_safe_stop():
         runner.table.handle(Query(((prepared.turn, 2),)))  # no run has this attempt
-        return (await runner.wait_for(RunState)).safe_stop_ms
+        return (await runner.wait_for(RunState)).failure.safe_stop_ms
 
     def list_marks():
         return list(runner.channels.glob("work-*/*/*.settled.txt"))
@@ -88,18 +91,18 @@ async def test_the_next_runner_trusts_only_a_mark_of_this_boot(runner):
 
 
 @pytest.mark.parametrize(
-    ("is_restart", "before", "meanwhile", "is_safe"),
+    ("is_restart", "before", "meanwhile", "obstacle"),
     [
-        (True, "tool edit a", "", True),
-        (False, "tool edit a", "", False),
-        (True, START, "", False),
-        (True, "tool edit a", START, False),
-        (True, DRAFT, WRITTEN, False),
+        (True, "tool edit a", "", ""),
+        (False, "tool edit a", "", "shutdown"),
+        (True, START, "", "open_call"),
+        (True, "tool edit a", START, "no_proof"),
+        (True, DRAFT, WRITTEN, "open_call"),
     ],
     ids=["restart", "stop", "in-call", "call-begins", "draft-ends"],
 )
 async def test_a_shutdown_is_a_safe_stop_only_in_a_restart_between_calls(
-    runner, is_restart, before, meanwhile, is_safe
+    runner, is_restart, before, meanwhile, obstacle
 ):
     ready = runner.folder / "ready"
     await runner.start(command=CLAUDE, auto_continue=True)
@@ -112,7 +115,8 @@ async def test_a_shutdown_is_a_safe_stop_only_in_a_restart_between_calls(
     await until_true(lambda: not runner.table.unfinished, WAIT_S, "the shutdown")
     await runner.start(command=CLAUDE, auto_continue=True)
     runner.table.handle(Query(((prepared.turn, 1),)))
-    assert bool((await runner.wait_for(RunState)).safe_stop_ms) == is_safe
+    failure = (await runner.wait_for(RunState)).failure
+    assert (bool(failure.safe_stop_ms), failure.obstacle) == (not obstacle, obstacle)
 
 
 async def test_an_error_reports_progress_and_a_reset_although_a_command_runs(runner):
@@ -122,12 +126,16 @@ async def test_an_error_reports_progress_and_a_reset_although_a_command_runs(run
     quota = "notify quota/status_update " + json.dumps({"pools": [{"meters": [meter]}]})
     server = "sh sleep 600 >/dev/null 2>&1 &"
     outage = await runner.run(f"{server}\ntool execute serve\n{quota}\nerror 529")
-    assert (outage.is_outage, outage.made_progress, outage.resets_at_ms) == (True, True, 0)
-    assert outage.safe_stop_ms
+    assert (
+        outage.failure.is_outage,
+        outage.failure.made_progress,
+        outage.failure.resets_at_ms,
+    ) == (True, True, 0)
+    assert outage.failure.safe_stop_ms
     limit = await runner.run("error usage limit reached")
-    assert (limit.is_outage, limit.made_progress) == (False, False)
-    assert limit.resets_at_ms == reset.timestamp() * 1000
-    assert limit.safe_stop_ms
+    assert (limit.failure.is_outage, limit.failure.made_progress) == (False, False)
+    assert limit.failure.resets_at_ms == reset.timestamp() * 1000
+    assert limit.failure.safe_stop_ms
 
 
 async def test_the_text_so_far_has_only_the_agents_words(runner):
@@ -164,7 +172,7 @@ async def test_a_continuation_does_not_run_after_a_terminal_or_when_it_is_late(r
 async def test_an_automatic_retry_brings_the_notes_that_its_short_notice_left_out(runner):
     chat = Chat("room", start_by_ms=wall_ms() + 60_000).encode().encode()
     await runner.start(auto_continue=True, mcp_servers={"docs": {"url": "http://127.0.0.1:1"}})
-    assert (await runner.run("/clear !mode plan\nerror 529 overloaded")).safe_stop_ms
+    assert (await runner.run("/clear !mode plan\nerror 529 overloaded")).failure.safe_stop_ms
     reply = await runner.say("!mode default\ngo on", chat=chat)
     for note in ("a new conversation", "MCP server docs", "The mode is"):
         assert reply.count(note) == 1, reply

@@ -2,8 +2,10 @@
 
 import json
 
+from corral.core.failures.kinds import Kind
+from corral.core.failures.texts import CAUSES
 from corral.runner.replies.quiet import QUIET_REPLY
-from corral.runner.runs.acp_run import COMPACTED, EMPTY_RESPONSE, NO_REPLY
+from corral.runner.runs.acp_run import COMPACTED, NO_REPLY
 
 
 def report_compaction(status):
@@ -32,8 +34,8 @@ async def test_a_model_that_returns_nothing_fails_unless_no_reply_is_due(runner)
         f"update {json.dumps(thought)}",
     ):
         failed = await runner.run(script)
-        assert (failed.outcome, failed.detail) == ("agent_error", EMPTY_RESPONSE)
-        assert failed.nothing_ran
+        assert (failed.outcome, failed.detail) == ("agent_error", CAUSES[Kind.EMPTY_RESPONSE])
+        assert failed.failure.nothing_ran
     quiet = json.dumps(thought | {"instruction": QUIET_REPLY})
     for script in ("tool edit a.txt", "todo completed", f"update {quiet}", "/silent"):
         assert await runner.say(script) == NO_REPLY, script

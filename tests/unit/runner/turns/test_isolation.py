@@ -9,6 +9,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from corral.core.clock import wall_ms
 from corral.local.servers.wait import until, until_true
 from corral.runner.network import launch, refusals
 from corral.runner.network.hosts import Host
@@ -53,10 +54,11 @@ def isolate(runner, tmp_path):
 async def server(blockbuster):
     async def handle(request):
         made.requests.append(request)
-        return web.Response()
+        return web.Response(**made.response)
 
     async with RawTestServer(handle) as made:
         made.requests = []
+        made.response = {}
         yield made
 
 
@@ -196,3 +198,13 @@ async def test_an_invalid_base_url_runs_nothing_and_is_reported(runner, isolate)
     await isolate(environment={"OPENAI_API_KEY": KEY, "OPENAI_BASE_URL": "example.org"})
     assert (await runner.run("hello")).outcome == "start_failed"
     assert runner.list_missing() == ["isolation"]
+
+
+async def test_the_proxy_passes_on_the_wait_that_an_agent_omits(runner, isolate, server):
+    server.response = {"status": 429, "headers": {"Retry-After": "900"}}
+    url = f"http://127.0.0.1:{server.port}/v1"
+    await isolate(environment={"OPENAI_API_KEY": KEY, "OPENAI_BASE_URL": url})
+    began_ms = wall_ms()
+    result = await runner.run(f"sh bash send {server.port} 'GET /v1/any'\nerror status 429")
+    assert began_ms + 900_000 <= result.failure.resets_at_ms <= wall_ms() + 960_000
+    assert not (await runner.run("error status 429")).failure.resets_at_ms

@@ -100,7 +100,7 @@ async def test_a_withdrawn_question_may_never_have_been_posted(runner):
 async def test_the_todo_list_and_a_reset_are_reported_as_data(runner):
     await runner.start(progress=True)
     failed = await runner.run("error You've hit your limit, resets 8am (UTC)")
-    assert failed.resets_at_ms % 86_400_000 == (8 * 60 + 1) * 60_000
+    assert failed.failure.resets_at_ms % 86_400_000 == (8 * 60 + 1) * 60_000
     prepared = await runner.prepare("todo completed pending in_progress\npause")
     runner.table.handle(Go(prepared.turn, 1))
     report = await runner.wait_for(Progress)
@@ -120,6 +120,6 @@ async def test_nothing_ran_if_a_known_error_comes_before_any_output(runner):
         f"tool read a\nerror {limit}": False,
         f"I have pushed it.\nerror {limit}": False,
     }.items():
-        assert (await runner.run(script)).nothing_ran == nothing_ran, script
+        assert (await runner.run(script)).failure.nothing_ran == nothing_ran, script
     question = await runner.run(f"run make\nerror {limit}")
-    assert not (await runner.answer(question, "yes")).nothing_ran
+    assert not (await runner.answer(question, "yes")).failure.nothing_ran

@@ -6,7 +6,8 @@ import signal
 
 import pytest
 
-from corral.core.wire import leftovers
+from corral.core.failures.kinds import Leftover
+from corral.core.failures.texts import LEFTOVERS
 from corral.local.servers.wait import until_true
 from corral.runner.acp import conversation
 from corral.runner.acp.output import late_output
@@ -17,7 +18,7 @@ from corral.runner.vendors import claude
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.conftest import STUB
 
-SPARED = f"{leftovers.EARLIER_RUN} {leftovers.STOP_AGAIN}"
+SPARED = f"{LEFTOVERS[Leftover.EARLIER_RUN]} {LEFTOVERS[Leftover.STOP_AGAIN]}"
 SERVER = "sh sleep 600 >/dev/null 2>&1 & echo $!"
 # The child reports the start, because dash's children drop a signal that comes before their exec.
 WORK = """sh -c 'echo $PPID >"$HOME/started"; exec sleep 600'; touch "$HOME/done\""""
@@ -45,7 +46,7 @@ async def stop(runner, text):
     assert result.outcome == "killed"
     assert not is_alive(pid)
     assert not (runner.folder / "done").exists()
-    return leftovers.split(result.work.decode())[0]
+    return result.failure.split_work(result.work.decode())[0]
 
 
 # The second dies with its parent, as a command in a sandbox does.
@@ -126,7 +127,8 @@ async def test_a_command_in_an_earlier_shell_ends_with_that_shell(runner):
     job = 'sh -c \'echo $$ >"$HOME/started"; exec sleep 600\'; touch "$HOME/done"\n'
     (runner.folder / "job").write_text(job)
     assert (
-        await stop(runner, 'sh cat "$HOME/job" >"$CONTINUE"; sleep 600') == leftovers.EARLIER_ENDED
+        await stop(runner, 'sh cat "$HOME/job" >"$CONTINUE"; sleep 600')
+        == LEFTOVERS[Leftover.EARLIER_ENDED]
     )
 
 
@@ -134,7 +136,7 @@ async def test_an_agent_that_does_not_stop_takes_earlier_commands_with_it(runner
     monkeypatch.setattr(conversation, "CANCEL_GRACE_S", 0.05)
     await runner.start()
     server = await runner.say(SERVER)
-    assert await stop(runner, f"sh {WORK}\nsteer never") == leftovers.EARLIER_ENDED
+    assert await stop(runner, f"sh {WORK}\nsteer never") == LEFTOVERS[Leftover.EARLIER_ENDED]
     assert not is_alive(server)
 
 
@@ -147,7 +149,11 @@ async def test_a_command_that_cannot_be_killed_is_reported(runner, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(processes, "send_signal", lambda p, n: p.pid != int(pid) and send(p, n))
         runner.table.handle(Kill(turn, 1, "cancel"))
-        assert (await runner.wait_for(Finished)).result.work.decode().startswith(leftovers.MAY_RUN)
+        assert (
+            (await runner.wait_for(Finished))
+            .result.work.decode()
+            .startswith(LEFTOVERS[Leftover.MAY_RUN])
+        )
 
 
 async def test_claude_may_use_no_tool_when_it_reacts_to_the_stop(runner, monkeypatch):
@@ -164,7 +170,7 @@ async def test_commands_stay_after_a_models_error(runner):
     server = await runner.say(SERVER)
     for error in ("odd", "429 Too Many Requests"):
         result = await runner.run(f"error {error}")
-        assert (result.outcome, result.work.decode()) == ("agent_error", leftovers.KEPT)
+        assert (result.outcome, result.work.decode()) == ("agent_error", LEFTOVERS[Leftover.KEPT])
         assert is_alive(server)
     assert (await runner.run("error odd")).work == b""  # the agent itself may be broken
     assert not is_alive(server)

@@ -127,6 +127,7 @@ CREATE TABLE bridge_delegations (
     -- A failed run
     cause              text,  -- the server's own words about it
     nothing_ran        boolean,  -- it certainly did not start; NULL: an older release stored it
+    failure_kind       text,  -- see core/failures/kinds.py; empty or NULL if none was sent
     failed_early       boolean     NOT NULL DEFAULT false,  -- before doing any work
     resets_at_ms       bigint,  -- the Unix time at which its usage limit ends, or 0
 

@@ -70,7 +70,7 @@ class LateOutput:
         self._after_attempt = 0
         self.held_failure: RunResult | None = None  # of its own turn; it follows the next reply
         self._posted_s = 0.0
-        self._failure = ""  # the cause of the last post, if that was a failure
+        self._failure = ("", 0)  # the cause of the last post, if that was a failure
         self._rate = RateLimit(plan.late_per_hour_max)
         self._reserved: Path | None = None
         self._reserved_work = ""  # what that notice lists
@@ -129,7 +129,7 @@ class LateOutput:
     def begin_prompt(self, sender: bytes | None) -> None:
         """Raises `OSError`."""
         has_older_work = self.working
-        self._failure = ""
+        self._failure = ("", 0)
         self._account.begin_prompt(sender)
         if not has_older_work:
             self._account.starter = self._account.prompter
@@ -154,7 +154,7 @@ class LateOutput:
         """Post a notice in place of the `error` that the agent wrote. A repeat is left out."""
         self.transcript.remove_ending(error)
         self.flush()
-        if failure.detail != self._failure:
+        if (failure.failure.kind, failure.failure.resets_at_ms) != self._failure:
             self.post(self._spool.new_id(), failure)
 
     def review(self) -> None:
@@ -231,7 +231,7 @@ class LateOutput:
 
     def post(self, turn: str, result: RunResult) -> None:
         self._rate.record(mono_s())
-        self._failure = result.detail
+        self._failure = (result.failure.kind, result.failure.resets_at_ms)
         self._store(turn, result)
 
     def _store(self, turn: str, result: RunResult) -> None:

@@ -23,7 +23,7 @@ from corral.runner.acp.tools import mcp
 from corral.runner.acp.tools.schedule_tool import SERVER_NAME, ScheduleTool
 from corral.runner.acp.workplace import Workplace
 from corral.runner.projects import workspace
-from corral.runner.protocol.messages import PrepareRequest, RunOutcome
+from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.outcome import AgentError
 from corral.runner.vendors.session_files import SESSION_ID
 
@@ -142,7 +142,7 @@ class Session:
             stop_reason = await self._exchange_prompt(prompt, request, text)
         except AgentError as error:
             if refusals.record_error(channel, self.id, error):
-                error.detail = refusals.describe_repeat(in_chat=bool(prompt.chat.place))
+                refusals.mark_repeat(error, in_chat=bool(prompt.chat.place))
             raise
         if stop_reason == "end_turn" and not is_slash_command(text):
             refusals.clear_error(channel)
@@ -170,8 +170,7 @@ class Session:
         hidden = connection.vendor.find_hidden_error(prompt.last_chunk)
         if hidden is not None:
             prompt.transcript.remove_ending(hidden)
-            cause = connection.describe_error("session/prompt", hidden)
-            raise AgentError(RunOutcome.AGENT_ERROR, cause, hidden)
+            raise connection.read_error(hidden)
         stop_reason = str(response.get("stopReason"))
         if stop_reason == "end_turn" and connection.vendor.writes_after_response:
             await prompt.wait_for_trailing_text()

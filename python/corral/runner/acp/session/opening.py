@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from corral.core.crashpoints import crashpoint
+from corral.core.failures.kinds import Kind
 from corral.core.shapes import as_list, as_object
 from corral.runner import crashpoints
-from corral.runner.acp.errors import SESSION_IN_USE, LoginRequiredError, NotFoundError
+from corral.runner.acp.errors import LoginRequiredError, NotFoundError
 from corral.runner.acp.session import forks
 from corral.runner.acp.session.selectors import Selectors
 from corral.runner.protocol.messages import RunOutcome
@@ -135,7 +136,7 @@ class SessionOpener:
             except NotFoundError:
                 break
             except AgentError as error:
-                if error.detail == SESSION_IN_USE:
+                if error.failure.kind == Kind.SESSION_IN_USE:
                     raise
                 continue
             self.selectors.apply(loaded)

@@ -9,7 +9,9 @@ import hashlib
 import re
 from typing import Final
 
-from corral.runner.acp.errors import UNKNOWN_CAUSE
+from corral.core.failures import texts
+from corral.core.failures.kinds import Kind
+from corral.core.wire.status_facts import Failure
 from corral.runner.replies.outcome import AgentError
 from corral.runner.storage.directories import Channel
 
@@ -20,7 +22,7 @@ _TOKEN: Final = re.compile(r"[\w-]+")
 
 def record_error(channel: Channel, session_id: str, error: AgentError) -> bool:
     """Return whether the session's previous error was the same, apart from its ids and numbers."""
-    if error.detail != UNKNOWN_CAUSE:
+    if error.failure.kind != Kind.UNKNOWN:
         return False
     words = filter(str.isalpha, _TOKEN.findall(error.diagnosis[:COMPARED_MAX_CHARS]))
     digest = hashlib.sha256(" ".join(words).encode()).hexdigest()
@@ -38,7 +40,7 @@ def clear_error(channel: Channel) -> None:
             channel.write_record(RECORD, {}, flush=False)
 
 
-def describe_repeat(*, in_chat: bool) -> str:
+def mark_repeat(error: AgentError, *, in_chat: bool) -> None:
     """Only the bridge has `!new`."""
-    command = "!new" if in_chat else "/clear"
-    return f"it is the same error as last time; send {command} to start a new conversation"
+    error.detail = texts.CAUSES[Kind.REPEATED].format(command="!new" if in_chat else "/clear")
+    error.failure = Failure(kind=Kind.REPEATED)

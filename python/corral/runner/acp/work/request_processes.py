@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from corral.core import logs
-from corral.core.wire import leftovers
+from corral.core.failures.kinds import Leftover
 from corral.runner.supervision import processes, termination
 from corral.runner.supervision.processes import Key, Process, list_ancestors
 
@@ -111,20 +111,20 @@ class RequestProcesses:
 
         await self._terminate(find)
 
-    def describe_leftovers(self, *, has_delegated: bool) -> str:
+    def list_leftovers(self, *, has_delegated: bool) -> list[Leftover]:
         """After a stop, say what may still run, and what else was ended. Empty if nothing."""
         try:
             running = {process.key for process in self._list_processes()}
         except OSError:
-            return leftovers.MAY_RUN
-        sentences = []
+            return [Leftover.MAY_RUN]
+        leftovers = []
         if running and (self._may_have_survivors or has_delegated):
-            sentences.append(leftovers.MAY_RUN)
+            leftovers.append(Leftover.MAY_RUN)
         if self._earlier_leaders - running:
-            sentences.append(leftovers.EARLIER_ENDED)
+            leftovers.append(Leftover.EARLIER_ENDED)
         if self._earlier_leaders & running:
-            sentences.append(leftovers.EARLIER_RUN)
-        return " ".join(sentences)
+            leftovers.append(Leftover.EARLIER_RUN)
+        return leftovers
 
     async def _terminate(self, find: termination.Find) -> None:
         try:

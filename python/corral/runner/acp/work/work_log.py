@@ -19,8 +19,10 @@ from typing import Any
 from corral.core import logs
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
+from corral.core.failures.kinds import Kind, Obstacle
 from corral.core.shapes import as_object
 from corral.core.wire.a2a import WORK_ENDING
+from corral.core.wire.status_facts import Failure
 from corral.runner import crashpoints
 from corral.runner.acp.tools import tool_calls
 from corral.runner.acp.work.interruptions import Interruptions
@@ -62,21 +64,25 @@ class WorkStore:
             return self._locate(turn).read_bytes()
         return b""
 
-    def read_mark_ms(self, turn: str) -> int:
-        """Return since when every call of the turn has ended, or 0 if that is not known."""
-        mark = self._locate_mark(turn)
+    def read_mark(self, turn: str) -> Failure:
+        """Return since when every call of a dead runner's turn has ended, or else the obstacle."""
+        mark = self._locate(f"{turn}.settled")
+        obstacle = self.read(f"{turn}.obstacle").decode(errors="replace") or Obstacle.NO_PROOF
         with contextlib.suppress(OSError):
             if mark.read_bytes() == boot_id().encode():
-                return int(mark.stat().st_mtime * 1000)
-        return 0
+                return Failure(kind=Kind.KILLED, safe_stop_ms=int(mark.stat().st_mtime * 1000))
+            if mark.stat().st_size:
+                obstacle = Obstacle.REBOOT
+        return Failure(kind=Kind.KILLED, obstacle=obstacle)
 
-    def set_mark(self, turn: str, *, is_settled: bool) -> None:
+    def set_mark(self, turn: str, obstacle: Obstacle | None) -> None:
         with contextlib.suppress(OSError):
-            if is_settled:
+            self._locate(f"{turn}.settled").unlink(missing_ok=True)
+            self._locate(f"{turn}.obstacle").unlink(missing_ok=True)
+            if obstacle is not Obstacle.NO_PROOF:  # that is what the lack of a file means
                 make_private(self._directory)
-                self._locate_mark(turn).write_text(boot_id())
-            else:
-                self._locate_mark(turn).unlink()
+                name = "obstacle" if obstacle else "settled"
+                self._locate(f"{turn}.{name}").write_text(obstacle or boot_id())
 
     def write(self, turn: str, text: bytes) -> bool:
         """Return whether the list was stored."""
@@ -93,15 +99,12 @@ class WorkStore:
             self._locate(turn).replace(self._locate(next_turn))
 
     def remove(self, turn: str) -> None:
-        self.set_mark(turn, is_settled=False)
+        self.set_mark(turn, Obstacle.NO_PROOF)
         with contextlib.suppress(OSError):
             self._locate(turn).unlink()
 
     def _locate(self, turn: str) -> Path:
         return self._directory / f"{turn}.txt"
-
-    def _locate_mark(self, turn: str) -> Path:
-        return self._directory / f"{turn}.settled.txt"
 
     def purge(self) -> None:
         """Delete expired lists, and those that a kill left half written."""
@@ -162,33 +165,38 @@ class WorkLog:
         self._timer: asyncio.TimerHandle | None = None
         self._interruptions: Interruptions | None = None  # while a prompt runs
         self._may_continue = False
-        self._keeps_mark = False  # while a turn runs undisturbed
-        self._is_marked = False
+        self._veto: Obstacle | None = Obstacle.NO_PROOF  # None while a turn runs undisturbed
+        self._marked: Obstacle | None = Obstacle.NO_PROOF
         self._has_fresh_failure = False
         self._has_other_work = False
         self._is_urgent = False
 
-    @property
-    def is_settled(self) -> bool:
-        """Whether the prompt may be continued after a kill now, because every call has ended.
+    def find_obstacle(self) -> Obstacle | None:
+        """Return None if the prompt may be continued after a kill, because every call has ended.
 
         A kill can hit a command just before its agent, which then still reports it as failed. So a
         failed call counts as ended only once the model has gone on.
         """
-        if not self._may_continue or self._has_fresh_failure or self._has_other_work:
-            return False
-        if not all(call.is_draft for call in self._open.values()):
-            return False
-        return all(call.heading != STARTED for call in self._calls)
+        if not self._may_continue:
+            return Obstacle.NO_PROOF
+        running = [call for call in self._open.values() if not call.is_draft]
+        if any(call.facts.get("kind") == "execute" and not call.blocked for call in running):
+            return Obstacle.COMMAND
+        if self._has_other_work:
+            return Obstacle.BACKGROUND_WORK
+        has_unknown_result = any(call.heading == STARTED for call in self._calls)
+        if running or has_unknown_result or self._has_fresh_failure:
+            return Obstacle.OPEN_CALL
+        return None
 
     def drop_mark(self) -> None:
         """Call this when the turn begins to end. What a stop does to a call is no kill."""
-        self._keeps_mark = False
+        self._veto = Obstacle.NO_PROOF
         self._update_mark()
 
-    def leave_mark(self) -> None:
-        """Let the next runner take the agent's end for a kill, unless a call began meanwhile."""
-        self._keeps_mark = True
+    def leave_mark(self, obstacle: Obstacle | None) -> None:
+        """Without an obstacle or a new call, the next runner takes the agent's end for a kill."""
+        self._veto = obstacle
         self.commit()
 
     def begin_prompt(self, interruptions: Interruptions, *, may_continue: bool = False) -> None:
@@ -216,7 +224,7 @@ class WorkLog:
             store.move(self._turn, turn)
         self._store = store
         self._turn = turn
-        self._keeps_mark = True
+        self._veto = None
 
     def clear(self, *, erase: bool = False) -> None:
         """End the prompt's list. Without `erase`, the stored copy waits for the daemon."""
@@ -274,7 +282,7 @@ class WorkLog:
             call.is_draft = False
         if update.get("sessionUpdate") == "tool_call":
             self._may_continue = False
-        if self._is_marked:
+        if self._marked is None:
             self._update_mark()
 
     def store(self) -> None:
@@ -332,7 +340,7 @@ class WorkLog:
             self._timer.cancel()
             self._timer = None
         self._is_urgent = False
-        if self._is_marked:  # a call's start removes the mark before anything slow
+        if self._marked is None:  # a call's start removes the mark before anything slow
             self._update_mark()
         headings = (FINISHED, FAILED, STARTED)
         if self._interruptions is not None:
@@ -347,10 +355,12 @@ class WorkLog:
     def _update_mark(self) -> None:
         if self._store is None:
             return
-        is_settled = self._keeps_mark and self.is_settled and not self._is_list_lost
-        if is_settled != self._is_marked:
-            self._store.set_mark(self._turn, is_settled=is_settled)
-            self._is_marked = is_settled
+        obstacle = self._veto or self.find_obstacle()
+        if self._is_list_lost or not self._may_continue:
+            obstacle = Obstacle.NO_PROOF
+        if obstacle is not self._marked:
+            self._store.set_mark(self._turn, obstacle)
+            self._marked = obstacle
 
     def _is_blocked(self, key: str) -> bool:
         return key in self._open and self._open[key].blocked

@@ -5,6 +5,17 @@ import email.utils
 import re
 import time
 
+_UNITS_S = {"ms": 0.001, "mil": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "": 1}
+_AMOUNT = r"(\d{1,9}(?:\.\d+)?) ?(ms|mil|[smhd]|)[a-z]* ?"
+
+
+def find_wait_s(error: str) -> float:
+    """Return the seconds that an error's text asks for, as in "try again in 6m30s", or 0."""
+    lead = r"(?:(?:try again|retry|resets?).(?:in|after)|retry.?delay)\W{1,5}"
+    match = re.search(f"{lead}((?:{_AMOUNT}){{1,4}})", error.lower())
+    amounts = re.findall(_AMOUNT, match[1]) if match else []
+    return sum(float(number) * _UNITS_S[unit] for number, unit in amounts)
+
 
 def parse_retry_after(value: str, server_date: str = "") -> float:
     """Return the seconds that a Retry-After header asks for. A date is by the server's clock."""

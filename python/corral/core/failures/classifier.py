@@ -1,0 +1,143 @@
+"""Turn a model's error into a kind of failure. No I/O."""
+
+import re
+from typing import Final
+
+from corral.core.failures.kinds import Kind
+
+SEARCHED_MAX_CHARS: Final = 4096
+LONG_CONTEXT: Final = r"required for (long|\dM) context|long context beta is not"
+# Claude names a spend limit also if it only keeps extra usage from bridging a used-up window.
+SPEND_CAP: Final = (
+    r"((hit|reached|exceeded) [^.·]{0,40}(spend(ing)?.(cap|limit)|group budget)"
+    r"|spend(ing)?.(cap|limit).(is |was |has been )?(exceeded|reached)"
+    r"|specified (workspace )?API usage limit|org.s monthly usage limit|billing.hard.limit"
+    r"|budget.(has been )?exceeded)(?!.*your [\w -]{1,20} limit resets)"
+)
+NOT_IN_PLAN: Final = (
+    r"to use codex with your|usage.not.included|seat type does(n.t| not) include"
+    r"|requires (usage credits|extra usage)|usage allocation has been disabled"
+    r"|usage limit is set to \$0|(disabled|paused) for your org|\blimit: 0(?![\w.])"
+    r"|(not (available|included)|unavailable) (for|in|on|with) your.{0,20}(plan|account|tier)"
+    r"|plan does(n.t| not) (yet )?(include|support)"
+)
+_OTHER_ACCOUNT: Final = (
+    r"invalid.encrypted.content|or account encrypted"
+    r"|encrypted.content.{0,200}(could not be|did not match|organi[sz]ation)"
+)
+_CERTIFICATE: Final = (
+    r"certificate.{0,30}(invalid|expired|verif|trust|mismatch|not yet valid)|cert_has_expired"
+    r"|(self.signed|peer|issuer|first|untrusted).cert"
+)
+_POLICY: Final = r"cyber.?(policy|security)|content.(filter|policy)|violat.{0,20}usage polic"
+_USAGE_LIMIT: Final = (
+    r"hit your(?! rate).{0,20} limit|usage.?limit.?(reached|exceeded)"
+    r"|(limit reached|out of extra usage)\W{1,4}resets"
+)
+# Google words its limit per minute like OpenAI's empty account, but then speaks of a retry.
+_NO_CREDIT: Final = (
+    r"insufficient.(quota|credit|funds|balance)|credit balance|out of (credit|(extra )?usage)"
+    r"|credits are depleted|exceeded your current quota(?!.*(retry|rate-limits))"
+)
+_RATE_LIMIT: Final = r"rate.?limit|too.many.requests|slow.down|resource.exhausted|retry in \d"
+_TOO_LONG: Final = (
+    r"context.?(length|window|size|limit|overflow|exceeded|is full|shift)|exceed.{0,30}context"
+    r"|(prompt|input|message|request|conversation).{0,30}(?<!took )(?<!taking )(?<!name )"
+    r"too.(long|large)|too.many.tokens|n_ctx|max(imum)?.(model|prompt|sequence).len"
+    r"|maximum number of tokens|token limit|reduce the length|max_new_tokens"
+)
+_LOGIN: Final = r"api.?key|authenticat|unauthori[sz]ed|token.{0,12}(expired|revoked)|/login|\b401\b"
+_NO_MODEL: Final = (
+    r"model.{0,120}(not.(found|exist)|no longer available)|model\W{1,3}(\S+ )?(is )?not.supported"
+    r"|(unknown|invalid|unsupported|no such|not a valid).model|no models? loaded"
+    r"|no endpoints found|requested entity was not found"
+)
+_SERVER: Final = (
+    r"overloaded|unavailable|server.error|bad.gateway|high.demand|at.capacity|\b(50[0234]|529)\b"
+)
+# A "disposed" connection is an adapter's pipe to its own program.
+_UNREACHABLE: Final = (
+    r"econn|enotfound|fetch.failed|connect(?!ion (is|got) disposed)|timed.?out|eai_again"
+    r"|e(host|net)unreach|network is unreachable|no route to host"
+    r"|socket.(hang|closed)|other side closed|network.error|error sending request"
+)
+# Without a status, these words mark an error that only sounds like an outage.
+_LASTING: Final = (
+    r"certificate|invalid.(request|prompt|url)|permission.(denied|error)"
+    r"|unavailable (for|in|on) your"
+)
+
+_ANY: Final = range(1000)
+_VAGUE: Final = (0, 500)  # none, or the one in which proxies wrap other errors
+_LIMITED: Final = (*_VAGUE, 429)
+_REFUSED: Final = range(501)
+# The statuses, a pattern for the code followed by the text, and the kind. The first match wins.
+# Much that waiting cannot cure arrives as a 429 or 502, or with another failure's code.
+_RULES: Final = (
+    (_ANY, _OTHER_ACCOUNT, Kind.OTHER_ACCOUNT),
+    (_ANY, r"does not support this model|requires a newer version|version.too.old", Kind.OUTDATED),
+    (_ANY, r"^thread_active_writer|has an active writer", Kind.SESSION_IN_USE),
+    (_ANY, r"(session|thread).{0,60}(is|already) (in use|locked|open else)", Kind.SESSION_IN_USE),
+    (_ANY, LONG_CONTEXT, Kind.LONG_CONTEXT),
+    (_ANY, r"enforced.spend.limit|monthly (api )?usage threshold", Kind.TIER_CAP),
+    (_ANY, SPEND_CAP, Kind.SPEND_CAP),
+    (_ANY, NOT_IN_PLAN, Kind.NOT_IN_PLAN),
+    (_ANY, r"organi[sz]ation (must be|is not) verified", Kind.UNVERIFIED),
+    (_ANY, r"request too large.{0,200}tokens per min", Kind.TOO_MANY_TOKENS),
+    ((429,), r"request too large", Kind.TOO_MANY_TOKENS),
+    (_ANY, r"(request|entity|payload).too.large|exceeds the maximum size", Kind.TOO_MANY_BYTES),
+    ((413,), "", Kind.TOO_MANY_BYTES),
+    (_ANY, _CERTIFICATE, Kind.CERTIFICATE),
+    (_REFUSED, _POLICY, Kind.POLICY),
+    ((400, 403), r"moderation|flagged", Kind.POLICY),
+    (_ANY, r"^authentication_failed", Kind.LOGIN),
+    (_ANY, r"^billing_error", Kind.CREDIT),
+    (_ANY, r"^model_not_found", Kind.MODEL),
+    (_ANY, r"^max_output_tokens(?!.*context window)", Kind.OUTPUT_LIMIT),
+    ((401,), "", Kind.LOGIN),
+    ((402,), "", Kind.CREDIT),
+    (_ANY, _NO_CREDIT, Kind.CREDIT),
+    (_LIMITED, _USAGE_LIMIT, Kind.UNDATED_LIMIT),
+    (_LIMITED, r"(daily (quota|limit)|per.?day)(?!.*try again in)", Kind.QUOTA),
+    (_LIMITED, _RATE_LIMIT, Kind.RATE_LIMIT),
+    (_REFUSED, r"credit|billing|payment.required", Kind.CREDIT),
+    ((429,), "", Kind.RATE_LIMIT),
+    (_ANY, r"output.token.(maximum|limit)|reason: max.(output.)?tokens", Kind.OUTPUT_LIMIT),
+    (_ANY, _TOO_LONG, Kind.TOO_LONG),
+    (_VAGUE, r"[ (\[]429[ )\]]|quota.{0,120}per.?minute", Kind.RATE_LIMIT),
+    (_REFUSED, r"(rate|usage|your).?limit|(?<!disk )quota", Kind.QUOTA),
+    (_ANY, r"(invalid|incorrect).api.?key|api.?key.{0,9}(invalid|not valid)", Kind.LOGIN),
+    ((403,), "", Kind.FORBIDDEN),
+    (_REFUSED, _LOGIN, Kind.LOGIN),
+    (_ANY, _NO_MODEL, Kind.MODEL),
+    ((501, 505, 511), "", Kind.UNKNOWN),
+    ((408, *range(500, 600)), "", Kind.SERVER),
+    ((0,), _LASTING, Kind.UNKNOWN),
+    ((0,), _SERVER, Kind.SERVER),
+    ((0,), _UNREACHABLE, Kind.UNREACHABLE),
+)
+
+
+def classify_error(status: int, code: str, text: str) -> Kind:
+    """`status` is the HTTP status, or 0. `code` is the provider's or the agent's, or empty."""
+    searched = " ".join([code, *text[:SEARCHED_MAX_CHARS].split()])
+    for statuses, pattern, kind in _RULES:
+        if status in statuses and re.search(pattern, searched, re.IGNORECASE):
+            return kind
+    return Kind.UNKNOWN
+
+
+def classify_text(code: str, text: str) -> Kind:
+    """Classify an agent's error, which has any status only in its text."""
+    # Gemini CLI gives the JSON-RPC code 500 to any error without a status.
+    words = text[:SEARCHED_MAX_CHARS].removeprefix("500 ")
+    found = re.search(r"(?i)(?:^|\b(?:status|error|http|code|rejected)\W{1,4})([45]\d\d)\b", words)
+    status = int(found[1]) if found else 0
+    return classify_error(status, code, words)
+
+
+def ends_with_window(kind: Kind, text: str) -> bool:
+    """Whether the reset of a used-up window cures it. Credits only bridge the time until then."""
+    if kind is Kind.CREDIT:
+        return not re.search(r"(?i)billing|credit balance|insufficient|payment", text)
+    return kind in (Kind.RATE_LIMIT, Kind.UNDATED_LIMIT, Kind.QUOTA)
