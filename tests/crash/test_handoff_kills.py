@@ -16,7 +16,7 @@ from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from corral.local.stack.gateway import GATEWAY
 from corral.local.stack.operator_env import write_exports
 from corral.runner.crashpoints import SESSION_CREATED
-from corral.runner.handoff import commands, handlers, records
+from corral.runner.handoff import commands, handlers, switches
 from tests.contract.local.kit import Shell
 from tests.crash.test_chain_acp import GHOST
 from tests.harness.agents.lab import write
@@ -132,7 +132,7 @@ async def test_an_offer_reaches_one_direct_chat_once(chain, phone):
 
 
 @pytest.mark.parametrize(
-    "point", [commands.COPIED, commands.FORKED, records.SWITCH_STORED, records.SWITCH_CLEARED]
+    "point", [commands.COPIED, commands.FORKED, switches.SWITCH_STORED, switches.SWITCH_CLEARED]
 )
 async def test_a_switch_happens_whole_or_not_at_all(chain, phone, point):
     await chain.offer(phone)

@@ -20,7 +20,7 @@ from corral.runner.acp.workplace import Workplace
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.replies.outcome import FOLDER_MISSING, AgentError, End
-from corral.runner.storage.directories import RETRY_AFTER_RECORD
+from corral.runner.storage import records
 from corral.runner.supervision.agent_process import AgentProcess
 from corral.runner.supervision.launcher import Launched, Launcher
 from corral.runner.supervision.store import RecordPhase
@@ -48,7 +48,7 @@ class Connection:
         self.hello: dict[str, Any] = {}  # the response to `initialize`
         self.vendor = Vendor()
         zone = plan.environment.get("TZ", LOCAL_ZONE) or "UTC"
-        self.signs = errors.ErrorSigns(zone, workplace.channel.locate_record(RETRY_AFTER_RECORD))
+        self.signs = errors.ErrorSigns(zone, workplace.channel.locate_record(records.RETRY_AFTER))
         self.is_closing = False
         self.is_sandboxed = launcher.sandbox is not None
         # The variables whose secrets the conversation knows, even if a file changes later.

@@ -41,6 +41,7 @@ from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.outcome import AgentError
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.replies.redaction import Secrets
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.spool import Spool
 from corral.runner.supervision.agent_process import AgentProcess
@@ -54,7 +55,6 @@ if TYPE_CHECKING:
 CANCEL_GRACE_S = 3.0
 COST_DELAY_MAX_S = 1.0  # for an agent that reports a cancelled prompt's cost after its response
 DENIAL_SETTLE_S = 0.1  # for the agent to read a denial before the cancel that follows it
-STEERING_RECORD = "steering"
 CORRECTION_LOST = "The work was interrupted, so your correction may not have reached the agent."
 GOAL_REFUSED = "The goal ends here, because this agent's source has no `late_output`."
 
@@ -242,7 +242,7 @@ class Conversation:
         if not (request.resumed or collects_own_reply):
             self.schedules.discard()
         channel = self.workplace.channel
-        if request.resumed and channel.read_record(STEERING_RECORD).get("turn") == request.turn:
+        if request.resumed and channel.read_record(records.STEERING).get("turn") == request.turn:
             transcript.note(CORRECTION_LOST)
         self.processes.begin_request()
         self.current = Prompt(transcript, request.sender, request.origin, turn=request.turn)
@@ -259,8 +259,8 @@ class Conversation:
 
     def record_steering(self) -> None:
         """Remember that the prompt gets a correction, which a repeat of its turn would lack."""
-        record = {"turn": self.current.turn}
-        self.workplace.channel.write_record(STEERING_RECORD, record, flush=True)
+        channel = self.workplace.channel
+        channel.write_record(records.STEERING, {"turn": self.current.turn}, flush=True)
         self.current.is_steered = True
 
     def open_question(

@@ -23,7 +23,8 @@ from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.redaction import Secrets
-from corral.runner.storage.directories import HOSTS_RECORD, REFUSED_RECORD, Channel
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
 from corral.runner.vendors.default import HOST_SERVER, CommandFacts
 
 UNASKED_MAX: Final = 2  # answers to one request that needed no person; each starts a turn
@@ -95,8 +96,8 @@ class HostAccess:
 
         self._asked.update(new)
         if await self._ask(prompt, new, str(requests[-1].get("reason") or "")):
-            record = {"hosts": [str(host) for host in (*granted, *new)]}
-            self._channel.write_record(HOSTS_RECORD, record, flush=True)
+            names = [str(host) for host in (*granted, *new)]
+            self._channel.write_record(records.HOSTS, {"hosts": names}, flush=True)
             crashpoint(crashpoints.HOSTS_GRANTED)
             self._refused = self._take_unasked()
             self._asked.difference_update(new)  # a refusal from now on is news
@@ -110,13 +111,13 @@ class HostAccess:
             transcript.add_paragraph(refusals.describe_refusals(unasked, self._read_granted()))
 
     def _take_unasked(self) -> list[Host]:
-        recent = refusals.take_refusals(self._channel.locate_record(REFUSED_RECORD))
+        recent = refusals.take_refusals(self._channel.locate_record(records.REFUSED_HOSTS))
         refused = dict.fromkeys([*self._refused, *recent])
         self._refused = []
         return [host for host in refused if host not in self._asked]
 
     def _read_granted(self) -> list[Host]:
-        return parse_hosts(self._channel.read_record(HOSTS_RECORD).get("hosts"))
+        return parse_hosts(self._channel.read_record(records.HOSTS).get("hosts"))
 
     async def _ask(self, prompt: Prompt, hosts: Sequence[Host], reason: str) -> bool:
         heading = f"Allow the agent to reach {_join(hosts)}?"

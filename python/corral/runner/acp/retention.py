@@ -19,6 +19,7 @@ from corral.runner.acp.work import interruptions
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
 from corral.runner.protocol.plan import session_uuid
+from corral.runner.storage import records
 from corral.runner.storage.directories import DRAFT, RETENTION_S, Channel, write_durably
 from corral.runner.supervision.launcher import HomeLookup
 
@@ -69,7 +70,7 @@ class Retention:
             one_off = known.one_off and chat.one_off
             self._store(replace(known, started_ms=started_ms, one_off=one_off))
             return
-        is_new = not channel.has_record("session")
+        is_new = not channel.has_record(records.SESSION)
         lineage = request.session
         if chat.lineage:
             lineage = session_id(self._agent, request.source, chat.lineage.encode())
@@ -116,7 +117,7 @@ class Retention:
     def _drop_if_done(self, entry: _Entry, channel: Channel) -> None:
         """Unlist a conversation that has nothing left to expire. A one-off loses its records."""
         channel.remove_records(DRAFT)
-        if channel.read_record(uploads.RECORD) or channel.has_record(interruptions.RECORD):
+        if channel.read_record(records.UPLOADS) or channel.has_record(records.INTERRUPTED):
             return
         if entry.one_off:
             if wall_ms() < entry.started_ms + RETENTION_S * 1000:  # a held turn may be resumed

@@ -17,9 +17,9 @@ from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.wire.attachments import Attachment
 from corral.runner import crashpoints
+from corral.runner.storage import records
 from corral.runner.storage.directories import RETENTION_S, Channel, propose_names
 
-RECORD = "uploads"
 KEPT_MAX_BYTES = 100 * 1024 * 1024
 KEPT_FILES_MAX = 256
 
@@ -104,7 +104,7 @@ class Uploads:
     def _read(self) -> dict[str, _Upload]:
         """Return the uploads by name, oldest first."""
         known = {}
-        for name, fields in self._channel.read_record(RECORD).items():
+        for name, fields in self._channel.read_record(records.UPLOADS).items():
             match fields:
                 case [int(stored_ms), int(size), str(digest)]:
                     if name.isprintable() and "/" not in name:
@@ -113,9 +113,9 @@ class Uploads:
 
     def _write(self, known: dict[str, _Upload]) -> None:
         if known:
-            self._channel.write_record(RECORD, known, flush=True)
+            self._channel.write_record(records.UPLOADS, known, flush=True)
         else:
-            self._channel.remove_records(RECORD)
+            self._channel.remove_records(records.UPLOADS)
 
 
 def _is_unchanged(folder: int, name: str, upload: _Upload) -> bool:

@@ -14,7 +14,6 @@ from corral.runner.projects import rights
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.manifests import Manifest, read_manifest
 from corral.runner.projects.projects import (
-    DESCRIPTION_RECORD,
     Location,
     Projects,
     is_choice,
@@ -27,11 +26,8 @@ from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import escape
 from corral.runner.sandbox.confinement import Grant, Sandbox
+from corral.runner.storage import records
 from corral.runner.storage.directories import (
-    HOSTS_RECORD,
-    MOVED_RECORD,
-    REFUSED_RECORD,
-    RETRY_AFTER_RECORD,
     Channel,
 )
 from corral.runner.vendors.default import HOST_TOOL
@@ -144,9 +140,9 @@ class Workplace:
         for vendor in VENDORS:
             launchers += [own.parent / name for name in vendor.launchers]
         egress = Egress(
-            granted=self.channel.locate_record(HOSTS_RECORD),
-            refused=self.channel.locate_record(REFUSED_RECORD),
-            retry_after=self.channel.locate_record(RETRY_AFTER_RECORD),
+            granted=self.channel.locate_record(records.HOSTS),
+            refused=self.channel.locate_record(records.REFUSED_HOSTS),
+            retry_after=self.channel.locate_record(records.RETRY_AFTER),
         )
         return Grant([self.directory, own, self.uploads.directory], launchers, egress)
 
@@ -191,10 +187,10 @@ class Workplace:
         """Prepare the directory before the agent starts. Return whether that ends a session."""
         if self._projects is None:
             return False
-        if self.channel.has_record(MOVED_RECORD):
+        if self.channel.has_record(records.MOVED):
             transcript.note(_MOVED)
             self.add_note(f"Note from the chat system: {_MOVED}")
-            self.channel.remove_records(MOVED_RECORD)
+            self.channel.remove_records(records.MOVED)
         if self.location.branch and self._holding is None:
             self._holding = await self._projects.take_over(self.channel, self.location)
             self.location = self.location._replace(branch=self._holding.branch)
@@ -203,7 +199,7 @@ class Workplace:
         note = await self._projects.prepare(self.channel, self.location, is_chosen=is_chosen)
         if self.location.branch:
             self._load_manifest(transcript)
-        description = self.channel.read_record(DESCRIPTION_RECORD).get(self.location.project)
+        description = self.channel.read_record(records.CLONE_DESCRIPTION).get(self.location.project)
         if description and self._described_in is not transcript:
             transcript.add_remark(f"({description})")
             self._described_in = transcript
@@ -259,4 +255,4 @@ class Workplace:
         if self._described_in is not None:
             self._described_in = None
             with contextlib.suppress(OSError):  # on a full disk, it is repeated
-                self.channel.write_record(DESCRIPTION_RECORD, {}, flush=False)
+                self.channel.write_record(records.CLONE_DESCRIPTION, {}, flush=False)

@@ -10,9 +10,9 @@ from corral.core.crashpoints import crashpoint, register
 from corral.core.errors import UsageError
 from corral.runner.acp.session.forks import FROM_TERMINAL, TERMINAL_FOLDER
 from corral.runner.acp.workplace import Workplace
-from corral.runner.handoff import folder_work, records, session_copy
+from corral.runner.handoff import folder_work, session_copy, switches
 from corral.runner.handoff.desk import Desk
-from corral.runner.handoff.records import Bookmark, Offer
+from corral.runner.handoff.switches import Bookmark, Offer
 from corral.runner.projects.git import CommandError
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import DEFAULT_PROJECT
@@ -53,7 +53,7 @@ class ChatCommand:
         if not self._is_direct:
             return NO_OFFER
         offer = self._desk.read_offer(self._sender)
-        earlier = records.list_earlier(self._channel)
+        earlier = switches.list_earlier(self._channel)
         if earlier and self._desk.read_chat(request.session).owner != self._sender:
             earlier = []
         numbered = {str(number): bookmark for number, bookmark in enumerate(earlier, 1)}
@@ -88,7 +88,7 @@ class ChatCommand:
         workplace = Workplace(self._desk.plan, self._channel, location)
         forked = await self._fork(workplace, offer.session_id)
         first_session = self._pool.locate_workplace(self._request).location.first_session
-        choices = {FROM_TERMINAL: "yes", records.TITLE: offer.title}
+        choices = {FROM_TERMINAL: "yes", switches.TITLE: offer.title}
         is_below = not is_same_folder(offer.folder, location.directory)
         if is_below:
             choices[TERMINAL_FOLDER] = offer.folder
@@ -122,8 +122,8 @@ class ChatCommand:
             pool.retire(warm, SWITCHED if warm.late.would_interrupt(exited=False) else "")
         await pool.wait_for_closing()
         current = pool.locate_workplace(self._request).location
-        records.commit_switch(self._channel, current, target)
-        records.finish_switch(self._channel, pool.projects)
+        switches.commit_switch(self._channel, current, target)
+        switches.finish_switch(self._channel, pool.projects)
         pool.projects.record_choice(self._channel, self._request, target.project or DEFAULT_PROJECT)
 
     async def _take_back(self) -> str:

@@ -19,9 +19,9 @@ from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.workplace import Workplace
 from corral.runner.adapter_versions import find_update
-from corral.runner.handoff import records
+from corral.runner.handoff import switches
 from corral.runner.handoff.locks import TerminalLocks
-from corral.runner.handoff.records import CHAT_RECORD, OFFER_RECORD, ChatRecord, Offer
+from corral.runner.handoff.switches import ChatRecord, Offer
 from corral.runner.projects.projects import Location
 from corral.runner.projects.repository import find_worktree
 from corral.runner.protocol.messages import CHANNEL_BUSY, IN_TERMINAL, PrepareRequest
@@ -29,6 +29,7 @@ from corral.runner.protocol.names import DEFAULT_PROJECT
 from corral.runner.protocol.plan import build_search_path
 from corral.runner.replies.redaction import Secrets
 from corral.runner.sandbox.layout import is_within
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.supervision.launcher import Launcher
 from corral.runner.vendors.default import Vendor
@@ -36,7 +37,6 @@ from corral.runner.vendors.registry import find_handoff_program
 from corral.runner.vendors.session_files import SESSION_ID, is_same_folder
 
 TITLE_MAX_CHARS = 80
-_SOLE_USER_RECORD = "sole-user"  # beside the offer, to which 0.6 allows no further field
 
 
 class Desk:
@@ -66,7 +66,7 @@ class Desk:
         if request.approval is not None and not is_ours:
             return None  # a terminal waits for the turn that this continues
         channel = self.pool.find_channel(request.session)
-        records.finish_switch(channel, self.pool.projects)
+        switches.finish_switch(channel, self.pool.projects)
         with contextlib.suppress(OSError):  # the next message tries again
             self._record_chat(channel, request)
         call = order.only_call
@@ -93,13 +93,13 @@ class Desk:
         return None
 
     def read_chat(self, session: str) -> ChatRecord:
-        fields = self.pool.find_channel(session).read_record(CHAT_RECORD)
-        if chat := records.parse_record(ChatRecord, fields):
+        fields = self.pool.find_channel(session).read_record(records.CHAT)
+        if chat := switches.parse_record(ChatRecord, fields):
             return chat
         raise UsageError("there is no such conversation")
 
     def locate_chat(self, chat: ChatRecord) -> Workplace:
-        records.finish_switch(self.pool.find_channel(chat.session), self.pool.projects)
+        switches.finish_switch(self.pool.find_channel(chat.session), self.pool.projects)
         return self.pool.locate_workplace(chat.build_request(self.source))
 
     def find_vendor(self) -> tuple[Vendor, tuple[str, ...]]:
@@ -202,7 +202,7 @@ class Desk:
         return line or "untitled"
 
     def read_offer(self, person: str) -> Offer | None:
-        offer = records.parse_record(Offer, self._find_mailbox(person).read_record(OFFER_RECORD))
+        offer = switches.parse_record(Offer, self._find_mailbox(person).read_record(records.OFFER))
         if offer and offer.is_expired:
             self.remove_offer(person)
             return None
@@ -210,17 +210,17 @@ class Desk:
 
     def store_offer(self, person: str, offer: Offer) -> None:
         self.channels.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._find_mailbox(person).write_record(OFFER_RECORD, asdict(offer), flush=True)
+        self._find_mailbox(person).write_record(records.OFFER, asdict(offer), flush=True)
 
     def remove_offer(self, person: str) -> None:
-        self._find_mailbox(person).remove_records(OFFER_RECORD, _SOLE_USER_RECORD)
+        self._find_mailbox(person).remove_records(records.OFFER, records.SOLE_USER)
 
     def mark_sole_user(self, person: str, offer: Offer) -> None:
         """Store that nobody else may use the agent when this offer is made."""
-        self._find_mailbox(person).write_record(_SOLE_USER_RECORD, asdict(offer), flush=True)
+        self._find_mailbox(person).write_record(records.SOLE_USER, asdict(offer), flush=True)
 
     def is_for_sole_user(self, person: str, offer: Offer) -> bool:
-        return self._find_mailbox(person).read_record(_SOLE_USER_RECORD) == asdict(offer)
+        return self._find_mailbox(person).read_record(records.SOLE_USER) == asdict(offer)
 
     def _find_mailbox(self, person: str) -> Channel:
         """Return the holder of a person's offer. No conversation uses this channel."""
@@ -228,13 +228,13 @@ class Desk:
 
     def _record_chat(self, channel: Channel, request: PrepareRequest) -> None:
         origin = request.origin
-        if origin.one_off or channel.has_record(CHAT_RECORD):
+        if origin.one_off or channel.has_record(records.CHAT):
             return
         owner = os.fsdecode(request.sender or b"")
         name = os.fsdecode(request.channel or b"")
         chat = ChatRecord(request.session, name, owner, origin.place, origin.group)
         self.channels.mkdir(mode=0o700, parents=True, exist_ok=True)
-        channel.write_record(CHAT_RECORD, asdict(chat), flush=True)
+        channel.write_record(records.CHAT, asdict(chat), flush=True)
 
     def _check_worktree(self, real: Path) -> None:
         """Refuse a worktree below the folder in which the agent would start."""

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from corral.runner.acp.workplace import Workplace
 from corral.runner.handoff.desk import Desk
-from corral.runner.handoff.records import Offer
+from corral.runner.handoff.switches import Offer
 from corral.runner.projects import desk_work
-from corral.runner.projects.lineage import PROJECT_RECORD
 from corral.runner.projects.provenance import read_tick_ns
+from corral.runner.storage import records
 from corral.runner.vendors.session_files import read_entries
 
 FIRST_ENTRIES: Final = 20  # some have no time
@@ -30,10 +30,10 @@ async def build_records(
     files = vendor.list_session_files(Path(offer.root), offer.session_id)
     began = _read_first_time(files[0]) if files else None
     git = desk.pool.git.enter_home(workplace.channel)
-    records = await desk_work.build_records(
+    inherited = await desk_work.build_records(
         git, workplace.channel, workplace.root, workplace.base_branch, began, until_ns
     )
-    return records | {PROJECT_RECORD: workplace.location.build_record()}
+    return inherited | {records.PROJECT: workplace.location.build_record()}
 
 
 def _read_first_time(session: Path) -> datetime | None:

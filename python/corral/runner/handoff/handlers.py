@@ -17,11 +17,11 @@ from corral.runner.acp.session import forks
 from corral.runner.acp.workplace import Workplace
 from corral.runner.handoff import setup_answers
 from corral.runner.handoff.desk import Desk
-from corral.runner.handoff.records import CHAT_RECORD, ChatRecord, Offer, parse_record
+from corral.runner.handoff.switches import ChatRecord, Offer, parse_record
 from corral.runner.network.plan import Egress
 from corral.runner.protocol.plan import TOKEN_VARIABLE, agent_environment
 from corral.runner.replies.outcome import AgentError
-from corral.runner.storage.directories import HOSTS_RECORD
+from corral.runner.storage import records
 from corral.runner.vendors.session_files import SESSION_ID
 
 OFFERED = register("handoff.offer.stored", "an offer is stored; the chat was not told")
@@ -176,7 +176,7 @@ class DeskHandlers:
             confined = sandbox.confine(command, environment["PATH"], workplace.directory, grant)
             sandbox_prefix = confined[: -len(command)]
             command = [*setup_answers.build_prefix(vendor), *command]
-            egress = Egress(granted=workplace.channel.locate_record(HOSTS_RECORD))
+            egress = Egress(granted=workplace.channel.locate_record(records.HOSTS))
             command, environment = sandbox.isolate(sandbox_prefix, command, environment, egress)
         return {
             "command": command,
@@ -188,7 +188,7 @@ class DeskHandlers:
     def _read_recent_chats(self) -> list[ChatRecord]:
         """Return the newest conversation of each place, the most recently used first."""
         newest: dict[str, tuple[int, ChatRecord]] = {}  # by place, with the time of its last use
-        for path in sorted(self._desk.channels.glob(f"*.{CHAT_RECORD}"), key=_read_change_ns):
+        for path in sorted(self._desk.channels.glob(f"*.{records.CHAT}"), key=_read_change_ns):
             with contextlib.suppress(OSError, ValueError):
                 if chat := parse_record(ChatRecord, json.loads(path.read_bytes())):
                     used_ns = _read_change_ns(path.with_suffix(".usage")) or _read_change_ns(path)

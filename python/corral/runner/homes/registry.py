@@ -21,10 +21,8 @@ from corral.runner.protocol.names import session_id
 from corral.runner.protocol.plan import AcpPlan, ExecPlan, ProgramPlan
 from corral.runner.replies.redaction import LOGIN_FILES
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox
+from corral.runner.storage import records
 from corral.runner.storage.directories import (
-    GROUP_HOME_RECORD,
-    HOME_RECORD,
-    MOVED_RECORD,
     Channel,
     make_private,
 )
@@ -48,7 +46,7 @@ class Homes:
         self._sandbox = sandbox
         self._post_key = late.read_post_key(plan.post_key) if plan.post_key else ""
 
-    def read_name(self, channel: Channel, record: str = HOME_RECORD) -> str:
+    def read_name(self, channel: Channel, record: str = records.HOME) -> str:
         """Return nothing for a conversation that has had no request since there are homes."""
         name = str(channel.read_record(record).get("name"))
         return name if choice.NAME.fullmatch(name) else ""
@@ -57,7 +55,7 @@ class Homes:
         return choice.is_personal(self.read_name(channel))
 
     def choose(self, channel: Channel, request: PrepareRequest) -> str:
-        inherited = self.read_name(self._find_first(channel, request), GROUP_HOME_RECORD)
+        inherited = self.read_name(self._find_first(channel, request), records.GROUP_HOME)
         return choice.choose_home(self.plan, request, self.read_name(channel), inherited)
 
     def assign(
@@ -77,8 +75,8 @@ class Homes:
         self._carry_sessions(channel, stored, name, plan)
         if name.startswith(choice.ROOM) and not request.origin.one_off:
             first = self._find_first(channel, request)
-            first.write_record(GROUP_HOME_RECORD, {"name": name}, flush=True)
-        channel.write_record(HOME_RECORD, {"name": name}, flush=True)
+            first.write_record(records.GROUP_HOME, {"name": name}, flush=True)
+        channel.write_record(records.HOME, {"name": name}, flush=True)
 
     def check_login(self, name: str, plan: ExecPlan | AcpPlan) -> str:
         """Return a refusal if the agent depends on a login that this home lacks."""
@@ -135,14 +133,14 @@ class Homes:
         current = channel.session_id()
         sessions = [current] if current else []
         if choice.is_personal(name):  # those to which `!handoff back` returns
-            bookmarks = as_list(channel.read_record("handoff").get("earlier"))
+            bookmarks = as_list(channel.read_record(records.HANDOFF).get("earlier"))
             sessions += [str(as_object(bookmark).get("session_id")) for bookmark in bookmarks]
         origins = [self._locate_home(stored)] if stored else self.plan.earlier
         sandbox = self._sandbox
         if name != OWNER:
             sandbox = sandbox.replace_home(self._locate_home(name))
         directory = None
-        if name != OWNER and not channel.read_record("project").get("name"):
+        if name != OWNER and not channel.read_record(records.PROJECT).get("name"):
             directory = self._locate_home(name).with_name("work")
         for session in sessions:
             carry_session(session, origins, sandbox, plan.environment)
@@ -150,8 +148,10 @@ class Homes:
             crashpoint(CARRIED)
         if current and name != OWNER:
             if directory:
-                channel.remove_records("start", "files")  # they describe the earlier directory
-            channel.write_record(MOVED_RECORD, {}, flush=False)
+                channel.remove_records(
+                    records.START, records.FILES
+                )  # they describe the earlier directory
+            channel.write_record(records.MOVED, {}, flush=False)
 
     def _locate_home(self, name: str) -> Path:
         return self._sandbox.plan.home if name == OWNER else self.plan.folder / name / "home"

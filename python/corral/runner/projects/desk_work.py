@@ -11,13 +11,13 @@ from corral.runner.projects.diff_bases import choose_base
 from corral.runner.projects.git import Git
 from corral.runner.projects.tree_search import (
     READ_ERRORS,
-    START_RECORD,
     START_TIMEOUT_S,
     TREES_MAX,
     build_start,
     find_trees,
 )
 from corral.runner.projects.working_tree import ABSENT
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 
@@ -28,7 +28,7 @@ async def build_records(
 
     The terminal's session `began` at that time. The changes up to `until_ns` become the chat's.
     """
-    records: dict[str, Any] = {}
+    initial: dict[str, Any] = {}
     deleted = []
     starts = {}
     with contextlib.suppress(*READ_ERRORS):
@@ -38,7 +38,7 @@ async def build_records(
                 await tree.open()
                 start = await tree.read_head_at(began) if began else tree.head
                 starts[tree.subfolder] = start
-                records[START_RECORD] = build_start(trees, starts)
+                initial[records.START] = build_start(trees, starts)
                 if until_ns:
                     base = await choose_base(tree, start, base_branch)
                     changes = await tree.list_changes(base.commit)
@@ -46,5 +46,5 @@ async def build_records(
                         tree.top / change.path for change in changes if change.new_mode == ABSENT
                     ]
     if until_ns:
-        records[provenance.RECORD] = provenance.build_inheritance(until_ns, deleted)
-    return records
+        initial[records.FILES] = provenance.build_inheritance(until_ns, deleted)
+    return initial

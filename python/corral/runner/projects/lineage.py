@@ -8,11 +8,8 @@ from typing import Any, NamedTuple
 
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.names import session_id
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
-
-PROJECT_RECORD = "project"
-_FIRST_RECORD = "lineage"  # of a successor
-_LATEST_RECORD = "latest"  # of the first conversation, like each holding
 
 
 class Holding(NamedTuple):
@@ -25,7 +22,7 @@ class Holding(NamedTuple):
 
 def find_first_session(agent: str, channel: Channel, request: PrepareRequest) -> str:
     """Return the session that began the channel's lineage, or nothing if it began with this one."""
-    if channel.has_record(_FIRST_RECORD) or channel.has_record(PROJECT_RECORD):
+    if channel.has_record(records.LINEAGE) or channel.has_record(records.PROJECT):
         return _read_first(channel)  # a session's directory never changes
     named = request.origin.lineage
     if not named:
@@ -44,25 +41,29 @@ class Lineage:
         self._first = Channel(channel.directory.parent, first_session) if first_session else channel
         self.id = self._first.directory.name
 
-    def join(self, project_record: dict[str, Any]) -> None:
+    def join(self, project_record: records.Project) -> None:
         """Store that the conversation belongs to the lineage, and where it works now."""
         if self._first_session:
-            self._channel.write_record(_FIRST_RECORD, {"session": self._first_session}, flush=True)
-            self._first.write_record(_LATEST_RECORD, project_record, flush=True)
+            self._channel.write_record(
+                records.LINEAGE, {"session": self._first_session}, flush=True
+            )
+            self._first.write_record(records.LATEST_PROJECT, project_record, flush=True)
 
     def read_latest_project(self) -> dict[str, Any]:
-        return self._first.read_record(_LATEST_RECORD) or self._first.read_record(PROJECT_RECORD)
+        return self._first.read_record(records.LATEST_PROJECT) or self._first.read_record(
+            records.PROJECT
+        )
 
     def read_holding(self, project: str) -> Holding:
         """Without a record, the first conversation holds the clone."""
-        match self._first.read_record(f"holding-{project}"):
+        match self._first.read_record(records.name_holding(project)):
             case {"holder": str(holder), "branch": str(branch), "news": str(news)}:
                 return Holding(holder, branch, news)
         return Holding(self.id, name_branch(self._first))
 
     def write_holding(self, project: str, holding: Holding) -> None:
         self._channel.create()  # and its parent
-        self._first.write_record(f"holding-{project}", holding._asdict(), flush=True)
+        self._first.write_record(records.name_holding(project), holding._asdict(), flush=True)
 
 
 def name_branch(channel: Channel) -> str:
@@ -70,4 +71,4 @@ def name_branch(channel: Channel) -> str:
 
 
 def _read_first(channel: Channel) -> str:
-    return str(channel.read_record(_FIRST_RECORD).get("session", ""))
+    return str(channel.read_record(records.LINEAGE).get("session", ""))

@@ -9,7 +9,7 @@ A change of the settings moves no conversation: it keeps its clone, or else wait
 import contextlib
 import os
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from corral.core.crashpoints import crashpoint
 from corral.core.system.mounts import is_usable_folder
@@ -18,24 +18,21 @@ from corral.runner import crashpoints
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.cloning import CloneRequest
 from corral.runner.projects.lineage import (
-    PROJECT_RECORD,
     Holding,
     Lineage,
     find_first_session,
     name_branch,
 )
 from corral.runner.projects.rights import find_denial
-from corral.runner.projects.tree_search import START_RECORD
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.names import DEFAULT_PROJECT
 from corral.runner.protocol.orders import Order
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import Choice, escape, find_choice, format_choices
 from corral.runner.replies.outcome import AgentError
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.vendors.session_files import is_same_folder
-
-DESCRIPTION_RECORD = "clone-description"  # until a reply has it; the first start may fail
 
 
 class Location(NamedTuple):
@@ -46,7 +43,7 @@ class Location(NamedTuple):
     branch: str = ""
     first_session: str = ""  # of the lineage, if the conversation has replaced another
 
-    def build_record(self) -> dict[str, Any]:
+    def build_record(self) -> records.Project:
         """`shared` is a shared project's path."""
         is_shared = self.project and not self.branch
         return {"name": self.project, "shared": str(self.directory) if is_shared else ""}
@@ -142,7 +139,9 @@ class Projects:
         request = CloneRequest(project, location.directory, location.branch, was_here)
         if description := await self._checkouts.provide(request):
             channel.create()
-            channel.write_record(DESCRIPTION_RECORD, {location.project: description}, flush=False)
+            channel.write_record(
+                records.CLONE_DESCRIPTION, {location.project: description}, flush=False
+            )
             if was_here and channel.session_id():
                 return "The earlier checkout was removed. This is a new clone of the project."
         return ""
@@ -177,20 +176,20 @@ class Projects:
         self.store_record(channel, location.first_session, location.build_record())
         return had_session
 
-    def store_record(self, channel: Channel, first_session: str, record: dict[str, Any]) -> None:
+    def store_record(self, channel: Channel, first_session: str, record: records.Project) -> None:
         stays_outside = not (record.get("name") or _read_name(channel))
-        if stays_outside or record == channel.read_record(PROJECT_RECORD):
+        if stays_outside or record == channel.read_record(records.PROJECT):
             return
         channel.create()
         Lineage(channel, first_session).join(record)
-        channel.write_record(PROJECT_RECORD, record, flush=True)
+        channel.write_record(records.PROJECT, record, flush=True)
 
     def record_choice(self, channel: Channel, request: PrepareRequest, name: str) -> None:
         """Store a sender's choice for the chat's later conversations."""
         place = channel.find_place(request.origin.place)
         if place is not channel:
             channel.create()  # and its parent
-            place.write_record(PROJECT_RECORD, {"name": name}, flush=True)
+            place.write_record(records.PROJECT, {"name": name}, flush=True)
         crashpoint(crashpoints.PROJECT_CHOSEN)
 
     async def find_current(self, location: Location) -> Location:
@@ -238,7 +237,7 @@ class Projects:
         """Return the project of a request that names none. It is empty outside any project."""
         if name := _read_name(channel):
             return name
-        if channel.has_record("session") and not clears:  # it began outside any project
+        if channel.has_record(records.SESSION) and not clears:  # it began outside any project
             return ""
         if name := _read_name(channel.find_place(request.origin.place)):
             return name
@@ -253,11 +252,11 @@ class Projects:
     def _read_shared(self, channel: Channel, location: Location) -> str | None:
         """Return where the chat last worked on the project: "" in a clone, and None if unknown."""
         lineage = Lineage(channel, location.first_session)
-        record = channel.read_record(PROJECT_RECORD) or lineage.read_latest_project()
+        record = channel.read_record(records.PROJECT) or lineage.read_latest_project()
         if record.get("name") == location.project:
             if "shared" in record:
                 return str(record["shared"])
-            if channel.read_record(START_RECORD):  # up to 0.7, the only sign of a shared directory
+            if channel.read_record(records.START):  # up to 0.7, the only sign of a shared directory
                 return None
         return "" if self._has_clone(channel, location) else None
 
@@ -280,6 +279,6 @@ class Projects:
 
 def _read_name(channel: Channel) -> str:
     """A damaged record names a project that does not exist, and so leads to no other directory."""
-    if not channel.has_record(PROJECT_RECORD):
+    if not channel.has_record(records.PROJECT):
         return ""
-    return str(channel.read_record(PROJECT_RECORD).get("name", "(unknown)"))
+    return str(channel.read_record(records.PROJECT).get("name", "(unknown)"))

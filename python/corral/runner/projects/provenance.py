@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from corral.runner.projects.tracked_files import TrackedFiles
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
-RECORD = "files"
 FILES_MAX = 512
 PERIODS_MAX = 128
 DELETIONS_MAX = 2000
@@ -123,7 +123,7 @@ class Provenance:
 
     def restore(self) -> None:
         """Continue from the record of an earlier process."""
-        record = self._channel.read_record(RECORD)
+        record = self._channel.read_record(records.FILES)
         with contextlib.suppress(AttributeError, KeyError, TypeError, ValueError):
             self._versions = {path: int(ns) for path, ns in record["versions"].items()}
             self._periods.extend([int(start), int(end)] for start, end in record["periods"])
@@ -163,7 +163,7 @@ class Provenance:
             self._store()
 
     def _store(self) -> None:
-        record = {
+        record: records.Files = {
             "versions": self._versions,
             "periods": list(self._periods),
             "inherited_ns": self._inherited_ns,
@@ -172,7 +172,7 @@ class Provenance:
             "deleted_by_others": sorted(self._deleted_by_others)[:DELETIONS_MAX],
         }
         with contextlib.suppress(OSError):  # a full disk must not cost the reply
-            self._channel.write_record(RECORD, record, flush=False)
+            self._channel.write_record(records.FILES, record, flush=False)
 
     def is_neighbour(self, other: "Provenance") -> bool:
         """Whether that is another conversation, and may change the same files."""

@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Mapping
 from itertools import islice
 from pathlib import Path
-from typing import Any
 
 from corral.core.shapes import as_object
 from corral.runner.projects.git import CommandError, Git
@@ -17,9 +16,9 @@ from corral.runner.projects.working_tree import (
     RepositoryError,
     WorkingTree,
 )
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
-START_RECORD = "start"
 START_TIMEOUT_S = 5.0
 TREES_MAX = 10  # that are read
 DEPTH_MAX = 3
@@ -61,7 +60,7 @@ def _search_below(root: Path, closed: set[Path]) -> list[Path]:
     return tops
 
 
-def build_start(trees: list[WorkingTree], commits: Mapping[str, str]) -> dict[str, Any]:
+def build_start(trees: list[WorkingTree], commits: Mapping[str, str]) -> records.Start:
     """Return the record. `commits` has those that could be read, by `WorkingTree.subfolder`."""
     if trees and not trees[0].subfolder:
         return {"commit": commits[""]} if commits else {}
@@ -70,7 +69,7 @@ def build_start(trees: list[WorkingTree], commits: Mapping[str, str]) -> dict[st
 
 def read_start(channel: Channel, tree: WorkingTree) -> str | None:
     """Return the session's first commit. It is empty if there was none, and None if unknown."""
-    record = channel.read_record(START_RECORD)
+    record = channel.read_record(records.START)
     if "below" in record:
         commit = as_object(record["below"]).get(tree.subfolder, "")
     else:
@@ -80,7 +79,7 @@ def read_start(channel: Channel, tree: WorkingTree) -> str | None:
 
 async def record_start(git: Git, channel: Channel, root: Path) -> None:
     """Store the commits at which a session starts in a shared directory."""
-    if channel.has_record(START_RECORD):
+    if channel.has_record(records.START):
         return
     with contextlib.suppress(*READ_ERRORS):
         trees = find_trees(git, channel, root, is_private=False)
@@ -91,7 +90,7 @@ async def record_start(git: Git, channel: Channel, root: Path) -> None:
                     commits[tree.subfolder] = await tree.read_head()
         if record := build_start(trees, commits):
             channel.create()
-            channel.write_record(START_RECORD, record, flush=False)
+            channel.write_record(records.START, record, flush=False)
 
 
 async def list_start_files(git: Git, channel: Channel, root: Path) -> list[str]:

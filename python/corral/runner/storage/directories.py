@@ -13,46 +13,12 @@ from typing import Any
 from corral.core.text import sanitise_file_name
 from corral.core.wire.attachments import COUNT_MAX, Attachment, AttachmentError
 from corral.runner.protocol.plan import session_uuid
+from corral.runner.storage import records
 from corral.runner.voice.audio import is_audio
 
 NAME_MAX_BYTES = 200
 RETENTION_S = 7 * 86_400  # of uploads, lists of tool calls, and a one-off conversation's records
 DRAFT = "new"  # the suffix of a file that is being written
-HOSTS_RECORD = "hosts"  # that a person has granted
-REFUSED_RECORD = "refused-hosts"
-RETRY_AFTER_RECORD = "retry-after"
-HOME_RECORD = "home"
-GROUP_HOME_RECORD = "group-home"  # of a lineage's first conversation
-MOVED_RECORD = "moved"  # to another home, until the chat has been told
-_SESSION_RECORDS = (
-    "session",
-    "choices",
-    "usage",
-    "files",
-    "unanswered",
-    "interrupted",
-    "retry-notes",
-    "work",
-    "start",
-    "refusal",
-    HOSTS_RECORD,
-    REFUSED_RECORD,
-    RETRY_AFTER_RECORD,
-    MOVED_RECORD,
-)
-_OTHER_RECORDS = (
-    "project",
-    "lineage",
-    "clone-description",
-    "locks",
-    "uploads",
-    "schedules",
-    "schedule-context",
-    "chat",
-    "handoff",
-    "lent",
-    HOME_RECORD,
-)
 _SUFFIXES = {"data": ".json", "url": ".url"}
 
 
@@ -67,7 +33,7 @@ class Channel:
         self._scope = scope  # keeps the places of different agents and sources apart
         self.session = session
         self.directory = root / session_uuid(session)
-        self._session_file = self.directory.with_suffix(".session")
+        self._session_file = self.locate_record(records.SESSION)
 
     def create(self) -> None:
         make_private(self.directory)
@@ -94,17 +60,17 @@ class Channel:
 
     def clear_session(self) -> None:
         """Durably forget the session, and then its records."""
-        self.remove_records(*_SESSION_RECORDS)
+        self.remove_records(*records.OF_SESSION)
         with contextlib.suppress(FileNotFoundError):
             _flush(self._session_file.parent)
 
     def remove_records(self, *names: str) -> None:
         for name in names:
-            self._session_file.with_suffix(f".{name}").unlink(missing_ok=True)
+            self.locate_record(name).unlink(missing_ok=True)
 
     def remove_all_records(self) -> None:
         """Remove them by name: an agent without a sandbox can write beside them."""
-        self.remove_records(*_SESSION_RECORDS, *_OTHER_RECORDS)
+        self.remove_records(*records.OF_SESSION, *records.OF_CONVERSATION)
 
     def write_draft(self, data: bytes) -> Path:
         """Write and flush a file that the caller moves into place at once."""
@@ -114,23 +80,23 @@ class Channel:
         return draft
 
     def locate_record(self, name: str) -> Path:
-        return self._session_file.with_suffix(f".{name}").absolute()
+        return self.directory.with_suffix(f".{name}").absolute()
 
     def has_record(self, name: str) -> bool:
-        return os.path.lexists(self._session_file.with_suffix(f".{name}"))
+        return os.path.lexists(self.locate_record(name))
 
     def read_record(self, name: str) -> dict[str, Any]:
         """Return a record, such as `choices` or `usage`. A missing or damaged record is empty."""
         try:
-            record = json.loads(self._session_file.with_suffix(f".{name}").read_bytes())
+            record = json.loads(self.locate_record(name).read_bytes())
         except (OSError, ValueError, RecursionError):
             return {}
         return record if isinstance(record, dict) else {}
 
-    def write_record(self, name: str, record: dict[str, Any], *, flush: bool) -> None:
-        _replace(
-            self._session_file.with_suffix(f".{name}"), json.dumps(record).encode(), flush=flush
-        )
+    def write_record(
+        self, name: records.Record[records.Fields], record: records.Fields, *, flush: bool
+    ) -> None:
+        _replace(self.locate_record(name), json.dumps(record).encode(), flush=flush)
 
 
 class TurnFiles:
@@ -140,7 +106,7 @@ class TurnFiles:
         self._channel = channel
         self._input = scratch / f"{token}.in"
         self._output = scratch / f"{token}.out"
-        self.refused = (scratch / f"{token}.{REFUSED_RECORD}").absolute()
+        self.refused = (scratch / f"{token}.{records.REFUSED_HOSTS}").absolute()
         self.directories = (channel.directory, self._input, self._output)
 
     def create(

@@ -13,7 +13,6 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.local.resume import hold_lock
 from corral.local.servers.wait import until_async
-from corral.runner.handoff import records
 from corral.runner.handoff.commands import NO_OFFER
 from corral.runner.protocol.messages import CHANNEL_BUSY, IN_TERMINAL
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan

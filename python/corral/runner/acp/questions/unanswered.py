@@ -15,13 +15,13 @@ from corral.core.backoff import Backoff
 from corral.core.clock import wall_ms
 from corral.core.wire.decisions import EXPIRED
 from corral.runner.protocol.messages import Progress
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel, write_durably
 from corral.runner.storage.spool import Spool
 
 EVICTED = "another conversation needed the agent, and this question had waited longest"
 RESTARTED = "the agent was restarted"
 EXITED = "the agent stopped"
-NOTE_RECORD = "unanswered"
 NOTE = (
     "Note from the chat system: your last question or permission request ended without an answer, "
     "because {reason}. The user did not refuse it, even if the tool result says so. It was not "
@@ -79,7 +79,7 @@ class Unanswered:
             record.reason = reason
             with contextlib.suppress(OSError):
                 channel = Channel(self._channels, record.session)
-                channel.write_record(NOTE_RECORD, {"reason": reason}, flush=True)
+                channel.write_record(records.UNANSWERED, {"reason": reason}, flush=True)
             self._store(record)
         self._report(record, Backoff(REPEAT_INITIAL_S, REPEAT_MAX_S))
 
@@ -127,9 +127,9 @@ class Unanswered:
 
 def take_note(channel: Channel) -> str:
     """Return the note for this prompt, if any. Agents tell their model that the user refused."""
-    reason = channel.read_record(NOTE_RECORD).get("reason")
+    reason = channel.read_record(records.UNANSWERED).get("reason")
     if not reason:
         return ""
     with contextlib.suppress(OSError):
-        channel.write_record(NOTE_RECORD, {}, flush=False)
+        channel.write_record(records.UNANSWERED, {}, flush=False)
     return NOTE.format(reason=reason)

@@ -5,11 +5,10 @@ So the chat is the only writer of its session, even if a terminal's process live
 
 from typing import Final
 
-from corral.runner.acp.session.usage import USAGE_RECORD
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.vendors.session_files import Visit
 
-LENT_RECORD: Final = "lent"
 FROM_TERMINAL: Final = "from_terminal"  # in `choices`: the session's own mode is not trusted
 TERMINAL_FOLDER: Final = "terminal_folder"  # likewise, if that is below the chat's folder
 
@@ -31,22 +30,25 @@ _MAY_BE_LOST: Final = (
 def mark_lent(channel: Channel) -> None:
     """Record that a terminal gets the channel's session. Raises `OSError`."""
     distrust_mode(channel)
-    channel.write_record(LENT_RECORD, {"session": channel.session_id()}, flush=True)
+    channel.write_record(records.LENT, {"session": channel.session_id()}, flush=True)
     reset_cost(channel)
 
 
 def distrust_mode(channel: Channel) -> None:
-    choices = channel.read_record("choices") | {FROM_TERMINAL: "yes"}
-    channel.write_record("choices", choices, flush=True)
+    choices = channel.read_record(records.CHOICES) | {FROM_TERMINAL: "yes"}
+    channel.write_record(records.CHOICES, choices, flush=True)
 
 
 def reset_cost(channel: Channel) -> None:
-    usage = channel.read_record(USAGE_RECORD) | {"amount": 0, "start": 0}  # a fork counts from zero
-    channel.write_record(USAGE_RECORD, usage, flush=False)
+    usage = channel.read_record(records.USAGE) | {
+        "amount": 0,
+        "start": 0,
+    }  # a fork counts from zero
+    channel.write_record(records.USAGE, usage, flush=False)
 
 
 def is_lent(channel: Channel, session_id: str) -> bool:
-    return channel.read_record(LENT_RECORD).get("session") == session_id
+    return channel.read_record(records.LENT).get("session") == session_id
 
 
 def describe_visit(visit: Visit, *, has_own_turns: bool) -> str:

@@ -25,6 +25,7 @@ from corral.runner.acp.workplace import Workplace
 from corral.runner.projects import workspace
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.outcome import AgentError
+from corral.runner.storage import records
 from corral.runner.vendors.session_files import SESSION_ID
 
 _SUBFOLDER = (
@@ -72,7 +73,7 @@ class Session:
         if is_new or lost:
             self.settings.record_use(is_used=False)
         mode = self._plan.mode
-        choices = channel.read_record("choices")
+        choices = channel.read_record(records.CHOICES)
         if forks.FROM_TERMINAL in choices:
             defaults = await opener.read_defaults()
             mode = mode or defaults[MODE].current

@@ -2,9 +2,8 @@
 
 from collections.abc import Callable
 
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
-
-RECORD = "locks"
 
 
 class ModeLocks:
@@ -42,7 +41,7 @@ class ModeLocks:
         if not (self._is_as_strict(previous, mode) or is_return):
             locks = self._read()
             locks.pop(self._sender, None)  # so that the new lock, the strictest, comes last
-            self._place.write_record(RECORD, locks | {self._sender: mode}, flush=True)
+            self._place.write_record(records.LOCKS, locks | {self._sender: mode}, flush=True)
 
     def lift(self, mode: str | None = None) -> None:
         """Remove the locks that the sender may lift, and that this mode, or any, would break."""
@@ -65,7 +64,7 @@ class ModeLocks:
     def _remove(self, owners: list[str]) -> None:
         if owners:
             kept = {owner: mode for owner, mode in self._read().items() if owner not in owners}
-            self._place.write_record(RECORD, kept, flush=True)
+            self._place.write_record(records.LOCKS, kept, flush=True)
 
     def _read(self) -> dict[str, str]:
-        return {owner: str(mode) for owner, mode in self._place.read_record(RECORD).items()}
+        return {owner: str(mode) for owner, mode in self._place.read_record(records.LOCKS).items()}

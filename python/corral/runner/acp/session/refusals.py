@@ -13,9 +13,9 @@ from corral.core.failures import texts
 from corral.core.failures.kinds import Kind
 from corral.core.wire.status_facts import Failure
 from corral.runner.replies.outcome import AgentError
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
-RECORD: Final = "refusal"
 COMPARED_MAX_CHARS: Final = 4096
 _TOKEN: Final = re.compile(r"[\w-]+")
 
@@ -26,18 +26,17 @@ def record_error(channel: Channel, session_id: str, error: AgentError) -> bool:
         return False
     words = filter(str.isalpha, _TOKEN.findall(error.diagnosis[:COMPARED_MAX_CHARS]))
     digest = hashlib.sha256(" ".join(words).encode()).hexdigest()
-    record = {"session": session_id, "error": digest}
-    if channel.read_record(RECORD) == record:
+    if channel.read_record(records.REFUSAL) == {"session": session_id, "error": digest}:
         return True
     with contextlib.suppress(OSError):
-        channel.write_record(RECORD, record, flush=False)
+        channel.write_record(records.REFUSAL, {"session": session_id, "error": digest}, flush=False)
     return False
 
 
 def clear_error(channel: Channel) -> None:
-    if channel.read_record(RECORD):
+    if channel.read_record(records.REFUSAL):
         with contextlib.suppress(OSError):
-            channel.write_record(RECORD, {}, flush=False)
+            channel.write_record(records.REFUSAL, {}, flush=False)
 
 
 def mark_repeat(error: AgentError, *, in_chat: bool) -> None:

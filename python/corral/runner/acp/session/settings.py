@@ -8,11 +8,12 @@ from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
 from corral.runner.acp.session.mode_locks import ModeLocks
 from corral.runner.acp.session.selectors import MODE, MODEL, Selectors
-from corral.runner.acp.session.usage import USAGE_RECORD, change_payer, take_unreported
+from corral.runner.acp.session.usage import change_payer, take_unreported
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import Choice, escape, find_choice, format_choices
 from corral.runner.replies.outcome import AgentError
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 from corral.runner.vendors import modes
 from corral.runner.vendors.default import Freedom, Vendor
@@ -66,23 +67,23 @@ class SessionSettings:
     def record_use(self, *, is_used: bool) -> None:
         self.usage["unused"] = not is_used
         with contextlib.suppress(OSError):
-            self._channel.write_record(USAGE_RECORD, self.usage, flush=False)
+            self._channel.write_record(records.USAGE, self.usage, flush=False)
 
     def is_payer(self, request: PrepareRequest) -> bool:
         return self.usage.get("payer") == _name_sender(request)
 
     def read_usage(self) -> dict[str, Any]:
         """Return the current usage, which is only on disk until the agent has started."""
-        return self.usage or self._channel.read_record(USAGE_RECORD)
+        return self.usage or self._channel.read_record(records.USAGE)
 
     def restore_usage(self) -> None:
         """Call it before the session is loaded, when an agent may already report its total."""
-        stored = self._channel.read_record(USAGE_RECORD)
+        stored = self._channel.read_record(records.USAGE)
         self.usage = stored | {"restarted": True, "prompted": False}
 
     async def restore(self, mode: str | None = None) -> list[str]:
         """Select the operator's mode, and then what senders have chosen. Return any notes."""
-        stored = self._channel.read_record("choices")
+        stored = self._channel.read_record(records.CHOICES)
         self._choices = {category: str(value) for category, value in stored.items()}
         initial = self._choices.get("initial_mode") or self.selectors[MODE].current
         mode = mode or self._plan.mode
@@ -107,7 +108,7 @@ class SessionSettings:
                 continue
             if not await self._try_select(category, value):
                 del self._choices[category]
-                self._channel.write_record("choices", self._choices, flush=True)
+                self._channel.write_record(records.CHOICES, self._choices, flush=True)
                 notes.append(f"The {category} {escape(value)} is no longer available.")
         return notes
 
@@ -120,7 +121,7 @@ class SessionSettings:
         default = defaults[MODEL].current
         names = {choice.value: choice.name for choice in defaults[MODEL].choices}
         is_offered = not current or current == default or current in names
-        if is_offered or not default or MODEL in self._channel.read_record("choices"):
+        if is_offered or not default or MODEL in self._channel.read_record(records.CHOICES):
             return ""
         problem = f"This agent does not offer the terminal's model, {escape(current)}."
         if not await self._try_select(MODEL, default):
@@ -221,7 +222,7 @@ class SessionSettings:
 
     def _record_choice(self, category: str, value: str) -> None:
         self._choices |= {category: value, "initial_mode": self._initial_mode}
-        self._channel.write_record("choices", self._choices, flush=True)
+        self._channel.write_record(records.CHOICES, self._choices, flush=True)
 
     def is_permitted(self, category: str, value: str) -> bool:
         """A mode decides what the agent asks about, so only the operator's modes are permitted.
@@ -306,7 +307,7 @@ class SessionSettings:
         """Store new usage, and follow the agent if it left a choice, as after an approved plan."""
         if self.usage != self._saved_usage:
             self._saved_usage = dict(self.usage)
-            self._channel.write_record(USAGE_RECORD, self.usage, flush=False)
+            self._channel.write_record(records.USAGE, self.usage, flush=False)
         for category, selector in self.selectors.items():
             chosen = self._choices.get(category, selector.current)
             if selector.current in (chosen, ""):

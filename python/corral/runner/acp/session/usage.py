@@ -6,8 +6,6 @@ from typing import Any
 
 from corral.core.shapes import as_object
 
-USAGE_RECORD = "usage"
-
 
 def add_usage(
     usage: dict[str, Any], report: Mapping[str, Any], *, resets: bool | None = None

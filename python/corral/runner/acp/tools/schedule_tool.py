@@ -7,6 +7,7 @@ from typing import Final
 
 from corral.core.wire.schedule_requests import CONTEXT_SUFFIX
 from corral.runner.acp.tools import request_file
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 SERVER_NAME: Final = "corral"
@@ -21,7 +22,7 @@ class ScheduleTool:
 
     def __init__(self, channel: Channel, *, is_sandboxed: bool = False) -> None:
         stem = channel.directory / ".corral" if is_sandboxed else channel.directory
-        self._spool = stem.with_suffix(".schedules")
+        self._spool = stem.with_suffix(f".{records.SCHEDULES}")
         self._requests = request_file.RequestFile(self._spool)
         self._context = self._spool.with_suffix(CONTEXT_SUFFIX)
 

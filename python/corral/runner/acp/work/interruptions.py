@@ -10,9 +10,9 @@ from typing import NamedTuple
 from corral.core import logs
 from corral.core.clock import wall_ms
 from corral.core.shapes import as_list
+from corral.runner.storage import records
 from corral.runner.storage.directories import RETENTION_S, Channel
 
-RECORD = "interrupted"
 LISTS_MAX = 8
 NOTE = (
     "Note from the chat system: earlier work in this conversation was interrupted, and your "
@@ -42,7 +42,7 @@ class Interruptions:
     def load(self) -> None:
         """Read the lists, and erase the expired ones. Call this before each prompt."""
         self._stored = []
-        for item in as_list(self._channel.read_record(RECORD).get("lists")):
+        for item in as_list(self._channel.read_record(records.INTERRUPTED).get("lists")):
             match item:
                 case [int(stored_ms), str(text)]:
                     self._stored.append(_List(stored_ms, text))
@@ -73,14 +73,14 @@ class Interruptions:
     def erase(self) -> None:
         self._stored = []
         with contextlib.suppress(OSError):
-            self._channel.remove_records(RECORD)
+            self._channel.remove_records(records.INTERRUPTED)
 
     def _write(self, lists: list[_List]) -> None:
         if not lists:
             self.erase()
         elif lists != self._stored:
             try:
-                self._channel.write_record(RECORD, {"lists": lists}, flush=True)
+                self._channel.write_record(records.INTERRUPTED, {"lists": lists}, flush=True)
                 self._stored = lists
             except OSError as error:
                 _log.warning("work_list_not_stored", error=error.strerror)

@@ -1,10 +1,12 @@
 """Keep on disk what the next process of a conversation must know about this one's work."""
 
+from collections.abc import Mapping
+
 from corral.core import logs
 from corral.runner.acp.work.items import Item, describe_lost
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
-RECORD = "work"
 LOST = (
     "Note from the chat system: this background work was stopped, and will not report. Check what "
     "it has done before you rely on it, and do not start it again unasked. {work}"
@@ -24,13 +26,13 @@ class WorkRecord:
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
-        self._stored: dict[str, object] = {}
+        self._stored: Mapping[str, object] = {}
         self.are_timers_off = False
         self.is_open = False  # whether `store` writes
 
     def load(self) -> list[str]:
         """Call it before a process starts. Return the notes for its model."""
-        self._stored = self._channel.read_record(RECORD)
+        self._stored = self._channel.read_record(records.WORK)
         self.are_timers_off = bool(self._stored.get("timers"))
         notes = []
         if lost := self._stored.get("lost"):
@@ -40,7 +42,7 @@ class WorkRecord:
         return notes
 
     def store(self, items: list[Item]) -> None:
-        record: dict[str, object] = {}
+        record: records.Work = {}
         if lost := describe_lost(items):
             record["lost"] = lost
         if self.are_timers_off or any(item.is_stored for item in items):
@@ -49,9 +51,9 @@ class WorkRecord:
             return
         try:
             if record:
-                self._channel.write_record(RECORD, record, flush=True)
+                self._channel.write_record(records.WORK, record, flush=True)
             else:
-                self._channel.remove_records(RECORD)
+                self._channel.remove_records(records.WORK)
             self._stored = record
         except OSError as error:
             _log.warning("work_list_not_stored", error=error.strerror)

@@ -8,22 +8,19 @@ from typing import Any, Final, TypeVar
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint, register
 from corral.core.shapes import as_list, as_object
-from corral.runner.projects.lineage import PROJECT_RECORD
 from corral.runner.projects.projects import Location, Projects
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.choices import escape, format_name
+from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 SWITCH_STORED = register("handoff.switch.stored", "a switch is decided; nothing else has changed")
 SWITCH_CLEARED = register("handoff.switch.cleared", "a switch has removed the old session's id")
 
-CHAT_RECORD: Final = "chat"
-OFFER_RECORD: Final = "offer"
 OFFER_LIFETIME_H: Final = 24
 EARLIER_MAX: Final = 20
 TITLE: Final = "title"  # in the `choices` of a session that was handed off
-_SWITCH_RECORD: Final = "handoff"
-_KEPT_RECORDS: Final = ("choices", "usage", "files", "start")
+_KEPT_RECORDS: Final = (records.CHOICES, records.USAGE, records.FILES, records.START)
 
 _Record = TypeVar("_Record")
 
@@ -89,7 +86,7 @@ class Bookmark:
     records: dict[str, Any] = field(default_factory=dict)
 
     def describe(self) -> str:
-        title = as_object(self.records.get("choices")).get(TITLE)
+        title = as_object(self.records.get(records.CHOICES)).get(TITLE)
         name = f"the session “{escape(title)}”" if title else "the conversation that began here"
         return f"{name} (project {escape(self.project)})" if self.project else name
 
@@ -103,7 +100,7 @@ def parse_record(kind: type[_Record], fields: object) -> _Record | None:
 
 def list_earlier(channel: Channel) -> list[Bookmark]:
     """Return the sessions that the channel has left, the latest first."""
-    stored = as_list(channel.read_record(_SWITCH_RECORD).get("earlier"))
+    stored = as_list(channel.read_record(records.HANDOFF).get("earlier"))
     bookmarks = (parse_record(Bookmark, fields) for fields in stored)
     return [bookmark for bookmark in bookmarks if bookmark]
 
@@ -114,30 +111,30 @@ def commit_switch(channel: Channel, current: Location, target: Bookmark) -> None
         bookmark for bookmark in list_earlier(channel) if bookmark.session_id != target.session_id
     ]
     if session_id := channel.session_id():
-        records = {name: channel.read_record(name) for name in _KEPT_RECORDS}
-        if project := channel.read_record(PROJECT_RECORD):
-            records[PROJECT_RECORD] = project
-        earlier.insert(0, Bookmark(session_id, current.project, current.first_session, records))
+        kept: dict[str, Any] = {name: channel.read_record(name) for name in _KEPT_RECORDS}
+        if project := channel.read_record(records.PROJECT):
+            kept[records.PROJECT] = project
+        earlier.insert(0, Bookmark(session_id, current.project, current.first_session, kept))
     record = {
         "target": asdict(target),
         "earlier": [asdict(bookmark) for bookmark in earlier[:EARLIER_MAX]],
     }
-    channel.write_record(_SWITCH_RECORD, record, flush=True)
+    channel.write_record(records.HANDOFF, record, flush=True)
     crashpoint(SWITCH_STORED)
 
 
 def finish_switch(channel: Channel, projects: Projects) -> None:
     """Apply a committed switch, if there is one. It is idempotent. Raises `OSError`."""
-    record = channel.read_record(_SWITCH_RECORD)
+    record = channel.read_record(records.HANDOFF)
     target = parse_record(Bookmark, record.pop("target", None))
     if target is None:
         return
     channel.clear_session()
     crashpoint(SWITCH_CLEARED)
-    project = target.records.pop(PROJECT_RECORD, {"name": target.project})
+    project = target.records.pop(records.PROJECT, {"name": target.project})
     projects.store_record(channel, target.first_session, project)
     for name, fields in target.records.items():
-        channel.write_record(name, fields, flush=True)
+        channel.write_record(records.Record(name), fields, flush=True)
     channel.commit_session_id(target.session_id)
     # The record no longer has a target, which marks the switch as finished.
-    channel.write_record(_SWITCH_RECORD, record, flush=True)
+    channel.write_record(records.HANDOFF, record, flush=True)

@@ -1,0 +1,95 @@
+"""The name, type and lifetime of each record that a conversation has on disk.
+
+A record is the file `<uuid>.<name>`, and a JSON object unless its type is `str`. The type says what
+is written. Readers check each value, because an agent without a sandbox can change the files.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Generic, Literal, TypedDict, TypeVar
+
+Fields = TypeVar("Fields")
+
+
+class Record(str, Generic[Fields]):
+    """The name of a record whose content has the type `Fields`."""
+
+    __slots__ = ()
+
+
+class Files(TypedDict, total=False):
+    """Which files are the conversation's own; see `projects.provenance`."""
+
+    versions: dict[str, int]
+    periods: list[list[int]]
+    inherited_ns: int
+    unreadable: list[str]
+    deleted: list[str]
+    deleted_by_others: list[str]
+
+
+class Start(TypedDict, total=False):
+    """The commit at which a session began, or those of the repositories `below` its directory."""
+
+    commit: str
+    below: dict[str, str | None]
+
+
+class Work(TypedDict, total=False):
+    """The background work that the next process must report as lost, and whether timers are off."""
+
+    lost: str
+    timers: bool
+
+
+Name = dict[Literal["name"], str]
+SessionId = dict[Literal["session"], str | None]
+Project = dict[Literal["name", "shared"], str]
+
+SESSION: Final = Record[str]("session")
+CHOICES: Final = Record[dict[str, str]]("choices")  # the model, mode and so on, by category
+USAGE: Final = Record[dict[str, float | str | dict[str, float]]]("usage")  # tokens and costs
+FILES: Final = Record[Files]("files")
+START: Final = Record[Start]("start")
+WORK: Final = Record[Work]("work")
+UNANSWERED: Final = Record[dict[Literal["reason"], str]]("unanswered")
+INTERRUPTED: Final = Record[dict[Literal["lists"], Sequence[tuple[int, str]]]]("interrupted")
+RETRY_NOTES: Final = Record[dict[Literal["notes"], list[str]]]("retry-notes")
+RETRY_AFTER: Final = Record[str]("retry-after")  # a Unix time, from the proxy
+REFUSAL: Final = Record[dict[Literal["session", "error"], str]]("refusal")
+HOSTS: Final = Record[dict[Literal["hosts"], list[str]]]("hosts")  # that a person has granted
+REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
+MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until the chat has been told
+# These end with the session, whose id goes first.
+OF_SESSION: Final = (
+    *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED),
+    *(RETRY_NOTES, RETRY_AFTER, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED),
+)
+
+PROJECT: Final = Record[Project]("project")
+LINEAGE: Final = Record[SessionId]("lineage")  # the first conversation that this one replaces
+CLONE_DESCRIPTION: Final = Record[dict[str, str]]("clone-description")  # until a reply has it
+LOCKS: Final = Record[dict[str, str]]("locks")  # a mode, by the person who has locked it
+UPLOADS: Final = Record[Mapping[str, tuple[int, int, str]]]("uploads")  # time, size and digest
+SCHEDULES: Final = Record[str]("schedules")  # the tool's requests, as JSON lines
+SCHEDULE_CONTEXT: Final = Record[str]("schedule-context")  # see `core.wire.schedule_requests`
+CHAT: Final = Record[dict[str, str | bool]]("chat")  # a `handoff.switches.ChatRecord`
+HANDOFF: Final = Record[dict[str, Any]]("handoff")  # bookmarks: a `target`, and `earlier` ones
+LENT: Final = Record[SessionId]("lent")  # to a terminal
+HOME: Final = Record[Name]("home")
+# These last until a one-off conversation expires.
+OF_CONVERSATION: Final = (
+    *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
+    *(CHAT, HANDOFF, LENT, HOME),
+)
+
+STEERING: Final = Record[dict[Literal["turn"], str]]("steering")  # the last one with a correction
+OFFER: Final = Record[dict[str, str | int]]("offer")  # a person's `handoff.switches.Offer`
+SOLE_USER: Final = Record[dict[str, str | int]]("sole-user")  # its copy: 0.6 allows no new field
+# A lineage's first conversation has the rest.
+GROUP_HOME: Final = Record[Name]("group-home")
+LATEST_PROJECT: Final = Record[Project]("latest")
+
+
+def name_holding(project: str) -> Record[dict[str, str]]:
+    """Return the record of a clone's `projects.lineage.Holding`."""
+    return Record(f"holding-{project}")
