@@ -46,7 +46,7 @@ def without_control(text: str) -> str:
 
 
 def printable(value: object) -> str:
-    """Format a value as one line that is safe to print in a terminal. None becomes a dash."""
+    """Format a value so that it is safe to print in a terminal. None becomes a dash."""
     if value is None:
         return "-"
     return "".join(
@@ -58,3 +58,8 @@ def printable(value: object) -> str:
 def join_paragraphs(*paragraphs: str | None) -> str:
     """Leave out the empty ones."""
     return "\n\n".join(filter(None, paragraphs))
+
+
+def fit_code_span(text: str) -> str:
+    """Return the text so that it cannot end a Markdown code span."""
+    return without_control(text).replace("`", "'")

@@ -73,7 +73,7 @@ def execute_inside(
     command = ["/bin/sh", "-c", _RUN_IF_VISIBLE, "sandbox", *command]
     names = (*INHERITED, "TERM", "COLORTERM", *proxies.VARIABLES)
     variables = {name: os.environ[name] for name in names if name in os.environ}
-    variables |= sandbox.default_variables | sandbox.variables | LOGIN_VARIABLES
+    variables |= dict(sandbox.plan.variables) | sandbox.variables | LOGIN_VARIABLES
     common = _find_common_folder(plan) if shares_key else None
     if network := plan.network:
         log = network.records.with_suffix(f"{REFUSALS_SUFFIX}-{os.getpid()}")

@@ -62,7 +62,7 @@ class Inheritance:
         if self.path_suffix:
             variables["PATH"] = f"{variables.get('PATH', os.defpath)}:{self.path_suffix}"
         if self.sandbox:
-            variables = self.sandbox.default_variables | variables | self.sandbox.variables
+            variables = dict(self.sandbox.plan.variables) | variables | self.sandbox.variables
         self.variables.clear()
         self.variables.update(variables)
 

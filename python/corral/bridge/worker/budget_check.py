@@ -1,9 +1,10 @@
 """Check a job's budgets again when it leaves the queue."""
 
+from collections.abc import Collection
 from typing import Final
 
 from corral.bridge import crashpoints
-from corral.bridge.budgets import Scope
+from corral.bridge.budgets import Account, Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASON_OF, Origin, State
 from corral.bridge.ledger import budgets
@@ -14,15 +15,24 @@ from corral.core.crashpoints import crashpoint
 MEASURES: Final = ("run_time_s", "cost")  # admission has reserved the job's run
 
 
+async def find_exhausted(
+    run: JobRun, accounts: Collection[Account], measures: Collection[str]
+) -> Scope | None:
+    limits = run.policy.limits.budgets
+    if not accounts or not limits.limit(*Scope):
+        return None
+    spending = await run.lease.read_with(lambda reader: budgets.read_spending(reader, limits))
+    return spending.find_exhausted(accounts, measures)
+
+
 async def deny_over_budget(run: JobRun) -> bool:
     """End the job if earlier ones have used up one of its budgets, and return whether they have."""
     job = run.job
     limits = run.policy.limits.budgets
     accounts = job.rules.list_accounts(job.ghost, job.sender, job.origin_name)
-    if job.state is not State.PENDING or not accounts or not limits.limit(*Scope):
+    if job.state is not State.PENDING:
         return False
-    spending = await run.lease.read_with(lambda reader: budgets.read_spending(reader, limits))
-    scope = spending.find_exhausted(accounts, MEASURES)
+    scope = await find_exhausted(run, accounts, MEASURES)
     if scope is None:
         return False
     source = job.sender if job.has_event else f"{job.origin}:{job.origin_name}"

@@ -3,11 +3,12 @@
 from functools import partial
 
 from corral.bridge import ports
-from corral.bridge.budgets import Scope, accounts_of
+from corral.bridge.budgets import MEASURES, accounts_of
 from corral.bridge.context_keys import remove_branch
 from corral.bridge.domain import Origin
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.ledger import background, budgets
+from corral.bridge.ledger import background
+from corral.bridge.worker.budget_check import find_exhausted
 from corral.bridge.worker.context import JobRun
 
 
@@ -41,9 +42,5 @@ async def _has_left(run: JobRun) -> bool:
 
 
 async def _is_over_budget(run: JobRun) -> bool:
-    limits = run.policy.limits.budgets
-    if not limits.limit(*Scope):
-        return False
-    spending = await run.lease.read_with(lambda reader: budgets.read_spending(reader, limits))
     accounts = accounts_of(run.job.ghost, run.job.sender, unprompted=True)
-    return spending.find_exhausted(accounts) is not None
+    return await find_exhausted(run, accounts, MEASURES) is not None

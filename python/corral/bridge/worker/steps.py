@@ -7,7 +7,7 @@ from typing import Final
 
 from corral.bridge.ports import TaskView
 from corral.bridge.worker.context import JobRun
-from corral.core.text import storable, without_control
+from corral.core.text import fit_code_span, storable
 from corral.core.times.recurrence import find_zone
 from corral.core.wire.status_facts import Todo
 
@@ -35,7 +35,7 @@ def format_todo(todo: Todo | None) -> str:
 def _format_line(text: str) -> str:
     words = text.strip("`").split(maxsplit=STEP_MAX_CHARS)
     start = " ".join(words)[: STEP_MAX_CHARS + 1]
-    line = without_control(storable(start).replace("`", "'"))
+    line = fit_code_span(storable(start))
     if len(line) > STEP_MAX_CHARS:
         line = f"{line[:STEP_MAX_CHARS]}…"
     return line

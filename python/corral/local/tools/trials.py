@@ -55,7 +55,7 @@ def _run_program(sandbox: Sandbox, program: Path, search_path: str) -> str:
         try:
             done = subprocess.run(
                 [bwrap, "--unshare-net", *options, program, "--version"],
-                env=sandbox.default_variables | sandbox.variables,
+                env=dict(sandbox.plan.variables) | sandbox.variables,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=errors,

@@ -192,16 +192,16 @@ class Connection:
     async def pause_restored_goal(self, session_id: str) -> None:
         """The goal ended with its process, and the chat was told so. The agent would revive it."""
         if self.vendor.pursues_goals_alone and await self.end_goal(session_id, "pause"):
-            await self.notify("session/cancel", sessionId=session_id)
+            await self.cancel_turn(session_id)
 
     def read_error(self, text: str) -> AgentError:
         """Return the error that the agent has written as a message."""
         cause, failure = self.signs.explain(text, None, self.vendor.name)
         return AgentError(RunOutcome.AGENT_ERROR, cause, text, failure)
 
-    async def notify(self, method: str, **params: object) -> None:
+    async def cancel_turn(self, session_id: str) -> None:
         if self._rpc is not None:
-            await self._rpc.send_notification(method, params)
+            await self._rpc.send_notification("session/cancel", {"sessionId": session_id})
 
     async def close(self) -> None:
         """Stop the agent, and wait until its processes are gone."""

@@ -662,7 +662,7 @@ class Conversation:
 
     async def _send_cancel(self) -> None:
         if self.current.is_running:
-            await self.connection.notify("session/cancel", sessionId=self.session.id)
+            await self.connection.cancel_turn(self.session.id)
 
     # ------------------------------------------------------------ requests from the agent
 

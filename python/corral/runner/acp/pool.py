@@ -246,8 +246,12 @@ class Pool:
     def _set_aside(self, conversation: Conversation) -> None:
         """Free the session for a new process, while the old one's commands go on."""
         conversation.keep_only_commands()
-        session = next(key for key, other in self._open.items() if other is conversation)
+        session = self._find_session(conversation)
         self._open[f"{session} {secrets.token_hex(8)}"] = self._open.pop(session)
+
+    def _find_session(self, conversation: Conversation) -> str:
+        """Return nothing if the conversation is not open."""
+        return next((key for key, other in self._open.items() if other is conversation), "")
 
     def _start_task(self, work: Coroutine[object, object, object]) -> None:
         task = report_errors(asyncio.create_task(work))
@@ -291,15 +295,15 @@ class Pool:
         """Close a conversation, denying its open question. The session id stays on disk."""
         if conversation.question is not None:
             _log.info("approval_closed", approval=conversation.question.id)
-        session = next((key for key, other in self._open.items() if other is conversation), None)
-        if session is not None:
+        session = self._find_session(conversation)
+        if session:
             del self._open[session]
         if timer := self._unclaimed.pop(conversation, None):
             timer.cancel()
         self._closing.add(conversation)
         closing = conversation.close(stopped_because)
         closing.add_done_callback(lambda _: self._closing.discard(conversation))
-        if session is not None:
+        if session:
             closing.add_done_callback(lambda _: self._retention.expire(session))
 
     async def stop(self, conversation: Conversation) -> None:
@@ -498,7 +502,7 @@ class Pool:
         self._unclaimed[conversation] = timer
 
     def _record_question(self, conversation: Conversation, question: Question) -> None:
-        session = next(key for key, other in self._open.items() if other is conversation)
+        session = self._find_session(conversation)
         record = Record(question.approval_id, question.turn, session, question.expires_at_ms)
         self.unanswered.add(record)
 
@@ -535,7 +539,7 @@ class Pool:
         late.review()
         if conversation.has_died():
             self.retire(conversation)
-        elif late.working and mono_s() >= late.turn_ended_s + limit_s:
+        elif late.working and late.idle_s >= limit_s:
             after = format_duration(limit_s)
             self.retire(conversation, f"its limit is {after}; see background_timeout_s")
         else:

@@ -57,7 +57,7 @@ class Stopper:
 
     async def cancel_turn(self) -> None:
         with contextlib.suppress(OSError):
-            await self._connection.notify("session/cancel", sessionId=self._session.id)
+            await self._connection.cancel_turn(self._session.id)
 
     async def cancel_subagents(self, items: Collection[Item]) -> None:
         """Stop them before their commands, whose end they would take for a result."""
@@ -65,7 +65,7 @@ class Stopper:
         with contextlib.suppress(OSError):  # includes the timeout
             async with asyncio.timeout(SUBAGENT_GRACE_S):
                 for item in sessions:
-                    await self._connection.notify("session/cancel", sessionId=item.key)
+                    await self._connection.cancel_turn(item.key)
                 while any(item in self._account.items for item in sessions):  # noqa: ASYNC110
                     await asyncio.sleep(SUBAGENT_POLL_S)
 

@@ -5,6 +5,7 @@ import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from corral.core.text import join_paragraphs
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.questions import unanswered
 from corral.runner.acp.uploads import Uploads
@@ -240,7 +241,7 @@ class Workplace:
             lineage = Lineage(self.channel, self.location.first_session)
             with contextlib.suppress(OSError):  # on a full disk, the next process is told again
                 lineage.write_holding(self.location.project, self._holding)
-        return "\n\n".join(filter(None, notes))
+        return join_paragraphs(*notes)
 
     def _load_manifest(self, transcript: Transcript) -> None:
         manifest = read_manifest(self.directory)

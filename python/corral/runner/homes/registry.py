@@ -12,7 +12,7 @@ from corral.core.crashpoints import crashpoint, register
 from corral.core.shapes import as_list, as_object
 from corral.runner.homes import choice
 from corral.runner.homes.choice import OWNER
-from corral.runner.homes.sessions import carry_session, carry_stored_session
+from corral.runner.homes.sessions import carry_session
 from corral.runner.network import apis
 from corral.runner.network.plan import LOGIN_SUFFIX
 from corral.runner.protocol import late
@@ -143,8 +143,7 @@ class Homes:
         if name != OWNER and not channel.read_record(records.PROJECT).get("name"):
             directory = self._locate_home(name).with_name("work")
         for session in sessions:
-            carry_session(session, origins, sandbox, plan.environment)
-            carry_stored_session(session, origins, sandbox, plan, directory)
+            carry_session(session, origins, sandbox, plan, directory)
             crashpoint(CARRIED)
         if current and name != OWNER:
             if directory:

@@ -22,9 +22,31 @@ _FAILED: Final = "its session could not be copied to its new home; ask the opera
 
 
 def carry_session(
+    session_id: str,
+    origins: Sequence[Path],
+    sandbox: Sandbox,
+    plan: ExecPlan | AcpPlan,
+    directory: Path | None,
+) -> None:
+    """Copy from the earlier homes. Some agents need the new `directory`. Raises `OSError`."""
+    _copy_files(session_id, origins, sandbox, plan.environment)
+    vendor = find_command_vendor(plan.command)
+    store = vendor.session_store
+    if store is None or not _STORED_ID.fullmatch(session_id):
+        return
+    target = store.locate_folder({**plan.environment, "HOME": str(sandbox.plan.home)}) / store.name
+    for origin in origins:
+        root = store.locate_folder({**plan.environment, "HOME": str(origin)}) / store.name
+        if root != target and root.is_dir():
+            shown = root if origin == sandbox.plan.user_home else origin
+            arguments = [vendor.keyword, root, target, session_id, directory or ""]
+            _run_script(sandbox, "corral.runner.vendors.session_stores", [shown], arguments)
+
+
+def _copy_files(
     session_id: str, origins: Sequence[Path], sandbox: Sandbox, variables: Mapping[str, str]
 ) -> None:
-    """Copy from the first of the homes that has the session. Raises `OSError`."""
+    """Copy from the first of the homes that has the session."""
     if not SESSION_ID.fullmatch(session_id):
         return
     home = sandbox.plan.home
@@ -42,27 +64,6 @@ def carry_session(
                 arguments = [root, home, target.relative_to(home), *names]
                 _run_script(sandbox, session_copy.__name__, shown, arguments)
             return
-
-
-def carry_stored_session(
-    session_id: str,
-    origins: Sequence[Path],
-    sandbox: Sandbox,
-    plan: ExecPlan | AcpPlan,
-    directory: Path | None,
-) -> None:
-    """Likewise, for an agent that must be told the session's new `directory`, if it has one."""
-    vendor = find_command_vendor(plan.command)
-    store = vendor.session_store
-    if store is None or not _STORED_ID.fullmatch(session_id):
-        return
-    target = store.locate_folder({**plan.environment, "HOME": str(sandbox.plan.home)}) / store.name
-    for origin in origins:
-        root = store.locate_folder({**plan.environment, "HOME": str(origin)}) / store.name
-        if root != target and root.is_dir():
-            shown = root if origin == sandbox.plan.user_home else origin
-            arguments = [vendor.keyword, root, target, session_id, directory or ""]
-            _run_script(sandbox, "corral.runner.vendors.session_stores", [shown], arguments)
 
 
 def relocate_sessions(home: Path, old: Path, new: Path) -> None:

@@ -126,7 +126,6 @@ class Sandbox:
         self._scripts: Mapping[str, Path] = {}
         self._copies = Copies(plan.home)
         self._vendors = [vendor for vendor in VENDORS if vendor.keyword in plan.vendors]
-        self.default_variables = dict(plan.variables)
         own = [*SYSTEM, Path(corral.__file__).parent, *list_program_paths([sys.executable], "")]
         # All of Corral's virtual environment is read-only, because its links are trusted.
         self._own = own if sys.prefix == sys.base_prefix else [*own, Path(sys.prefix)]

@@ -5,7 +5,7 @@ is written. Readers check each value, because an agent without a sandbox can cha
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Generic, Literal, TypedDict, TypeVar
+from typing import Any, Final, Generic, TypedDict, TypeVar
 
 Fields = TypeVar("Fields")
 
@@ -41,9 +41,9 @@ class Work(TypedDict, total=False):
     timers: bool
 
 
-Name = dict[Literal["name"], str]
-SessionId = dict[Literal["session"], str | None]
-Project = dict[Literal["name", "shared"], str]
+Name = dict[str, str]  # `name`
+SessionId = Mapping[str, str | None]  # `session`
+Project = dict[str, str]  # `name` and `shared`
 
 SESSION: Final = Record[str]("session")
 CHOICES: Final = Record[dict[str, str]]("choices")  # the model, mode and so on, by category
@@ -51,12 +51,12 @@ USAGE: Final = Record[dict[str, float | str | dict[str, float]]]("usage")  # tok
 FILES: Final = Record[Files]("files")
 START: Final = Record[Start]("start")
 WORK: Final = Record[Work]("work")
-UNANSWERED: Final = Record[dict[Literal["reason"], str]]("unanswered")
-INTERRUPTED: Final = Record[dict[Literal["lists"], Sequence[tuple[int, str]]]]("interrupted")
-RETRY_NOTES: Final = Record[dict[Literal["notes"], list[str]]]("retry-notes")
+UNANSWERED: Final = Record[dict[str, str]]("unanswered")  # `reason`
+INTERRUPTED: Final = Record[Mapping[str, Sequence[tuple[int, str]]]]("interrupted")  # `lists`
+RETRY_NOTES: Final = Record[dict[str, list[str]]]("retry-notes")  # `notes`
 RETRY_AFTER: Final = Record[str]("retry-after")  # a Unix time, from the proxy
-REFUSAL: Final = Record[dict[Literal["session", "error"], str]]("refusal")
-HOSTS: Final = Record[dict[Literal["hosts"], list[str]]]("hosts")  # that a person has granted
+REFUSAL: Final = Record[dict[str, str]]("refusal")  # `session` and `error`
+HOSTS: Final = Record[dict[str, list[str]]]("hosts")  # `hosts` that a person has granted
 REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
 MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until the chat has been told
 # These end with the session, whose id goes first.
@@ -82,7 +82,7 @@ OF_CONVERSATION: Final = (
     *(CHAT, HANDOFF, LENT, HOME),
 )
 
-STEERING: Final = Record[dict[Literal["turn"], str]]("steering")  # the last one with a correction
+STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction
 OFFER: Final = Record[dict[str, str | int]]("offer")  # a person's `handoff.switches.Offer`
 SOLE_USER: Final = Record[dict[str, str | int]]("sole-user")  # its copy: 0.6 allows no new field
 # A lineage's first conversation has the rest.

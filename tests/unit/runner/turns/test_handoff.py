@@ -13,6 +13,7 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.local.resume import hold_lock
 from corral.local.servers.wait import until_async
+from corral.runner.handoff import switches
 from corral.runner.handoff.commands import NO_OFFER
 from corral.runner.protocol.messages import CHANNEL_BUSY, IN_TERMINAL
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
@@ -203,7 +204,7 @@ async def test_a_declined_or_expired_offer_is_gone(runner, monkeypatch):
     await runner.say("!handoff decline", **DIRECT)
     assert await runner.say("!handoff accept", **DIRECT) == NO_OFFER
     await offer(runner)
-    monkeypatch.setattr(records, "wall_ms", lambda: 2**60)
+    monkeypatch.setattr(switches, "wall_ms", lambda: 2**60)
     assert await runner.say("!handoff accept", **DIRECT) == NO_OFFER
 
 

@@ -50,7 +50,7 @@ async def test_background_work_is_stopped_at_its_timeout(runner, monkeypatch):
     await runner.start(late_output=True, background_timeout_s=300)
     command = Path("/proc", await runner.say(START_COMMAND), "cwd")
     assert command.exists()
-    monkeypatch.setattr(pool, "mono_s", lambda: mono_s() + 300)
+    monkeypatch.setattr(late_output, "mono_s", lambda: mono_s() + 300)
     assert "background_timeout_s" in (await runner.wait_for(Late)).result.detail
     assert not command.exists()
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from corral.bridge.intake.background.queries import Work
-from corral.core.text import without_control
+from corral.core.text import fit_code_span
 from corral.core.wire.work import Fate, WorkKind
 
 LINES_MAX: Final = 20
@@ -63,8 +63,7 @@ def _describe(work: Work, may_read: MayRead) -> str:
 
 
 def _format_code(text: str) -> str:
-    line = without_control(" ".join(text.split())).replace("`", "'")
-    return f"`{line}`"
+    return f"`{fit_code_span(' '.join(text.split()))}`"
 
 
 def _format_age(age_s: int) -> str:

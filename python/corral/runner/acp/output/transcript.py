@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.shapes import as_list, as_object, read_text
+from corral.core.text import join_paragraphs
 from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment, AttachmentError
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
@@ -151,7 +152,7 @@ class Transcript:
         """Return the end of the text and plan so far, and the title of the newest running tool."""
         newest = next(reversed(self._tool_calls.values()), {})
         title = self._secrets.redact_json(str(newest.get("title", "")))[:ACTIVITY_MAX_CHARS]
-        text = "\n\n".join(filter(None, [self.read_end(PROGRESS_MAX_BYTES), self._checklist]))
+        text = join_paragraphs(self.read_end(PROGRESS_MAX_BYTES), self._checklist)
         end = text.encode(errors="replace")[-PROGRESS_MAX_BYTES:].decode(errors="ignore")
         return end.encode(), " ".join(title.split()).encode(errors="replace")
 

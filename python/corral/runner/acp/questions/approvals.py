@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.shapes import as_list, as_object, read_text
+from corral.core.text import join_paragraphs
 from corral.core.wire.attachments import Attachment
 from corral.core.wire.decisions import ALWAYS, EVERY_TIME, NO, YES, split_answer
 from corral.runner.acp.tools import tool_calls
@@ -233,7 +234,7 @@ def format_question(
     answers = [*replies.split(", "), "**no**", "a listed option" if options else "", every_time]
     expiry = "" if brief else f" Expires in {format_duration(left_s)}."
     paragraphs.append(f"Reply {_join_alternatives(answers)}.{expiry}")
-    return "\n\n".join(filter(None, paragraphs)), attached
+    return join_paragraphs(*paragraphs), attached
 
 
 def _remove_plan(tool_call: Mapping[str, Any], plan: str) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from corral.core.shapes import as_list, as_object
+from corral.core.text import join_paragraphs
 from corral.core.wire.attachments import Attachment
 from corral.runner.acp.questions import approvals
 from corral.runner.replies.choices import (
@@ -106,7 +107,7 @@ class Form:
             options = format_choices(_list_choices(field))
             paragraphs += [title, options, f"Reply with {self._describe_input(key)}, or **skip**."]
         paragraphs[-1] += f" The agent stops waiting in {format_duration(left_s)}."
-        return "\n\n".join(filter(None, paragraphs)), attached
+        return join_paragraphs(*paragraphs), attached
 
     def answer(self, answer: bytes, agent: str) -> str | None:
         """Apply an answer. If it does not fit, return the sentence that says so."""

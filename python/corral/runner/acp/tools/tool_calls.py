@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.shapes import as_list, as_object, list_diffs, list_locations, read_text
+from corral.core.text import join_paragraphs
 from corral.core.wire.attachments import Attachment
 from corral.runner.replies.choices import make_visible
 from corral.runner.replies.diffs import compare
@@ -106,7 +107,7 @@ def describe(tool_call: Mapping[str, Any], cwd: Path | None) -> tuple[str, list[
         paragraphs.append(f"**{' and '.join(hidden)} are not shown.** See request.txt.")
         whole = "\n".join([*items, details])
         attached.append(Attachment("base64", whole.encode(), "request.txt", "text/plain"))
-    return "\n\n".join(filter(None, paragraphs)), attached
+    return join_paragraphs(*paragraphs), attached
 
 
 def _take_fitting(items: list[str], max_chars: int) -> list[str]:
