@@ -76,9 +76,14 @@ ERRORS = {
     Kind.NOT_IN_PLAN: [
         f"{REJECTED}This model is not available on your current plan",
         f"{REJECTED}Your subscription plan does not yet include access to it",
+        f"{REJECTED}This model requires a Max plan",
     ],
+    Kind.LOGIN: ["API Error: 403 OAuth token has been revoked"],
     Kind.CREDIT: [QUOTA, f"{REJECTED}Insufficient balance"],
-    Kind.QUOTA: ["500 You have exhausted your daily quota on this model."],
+    Kind.QUOTA: [
+        "500 You have exhausted your daily quota on this model.",
+        "429 Monthly quota used",
+    ],
     Kind.CERTIFICATE: ["unexpected status 502 Bad Gateway: any words (certificate_invalid)"],
     Kind.MODEL: [
         "500 This model models/gemini-2.5-pro is no longer available to new users.",

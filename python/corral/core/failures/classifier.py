@@ -19,7 +19,8 @@ NOT_IN_PLAN: Final = (
     r"|requires (usage credits|extra usage)|usage allocation has been disabled"
     r"|usage limit is set to \$0|(disabled|paused) for your org|\blimit: 0(?![\w.])"
     r"|(not (available|included)|unavailable) (for|in|on|with) your.{0,20}(plan|account|tier)"
-    r"|plan does(n.t| not) (yet )?(include|support)"
+    r"|plan does(n.t| not) (yet )?(include|support)|requires an? .{1,20} (plan|subscription)"
+    r"|does(n.t| not) have access to (this |the )?model"
 )
 _OTHER_ACCOUNT: Final = (
     r"invalid.encrypted.content|or account encrypted"
@@ -32,7 +33,7 @@ _CERTIFICATE: Final = (
 _POLICY: Final = r"cyber.?(policy|security)|content.(filter|policy)|violat.{0,20}usage polic"
 _USAGE_LIMIT: Final = (
     r"hit your(?! rate).{0,20} limit|usage.?limit.?(reached|exceeded)"
-    r"|(limit reached|out of extra usage)\W{1,4}resets"
+    r"|(limit reached|out of extra usage)\W{1,4}resets|quota will reset after"
 )
 # Google words its limit per minute like OpenAI's empty account, but then speaks of a retry.
 _NO_CREDIT: Final = (
@@ -42,13 +43,13 @@ _NO_CREDIT: Final = (
 _RATE_LIMIT: Final = r"rate.?limit|too.many.requests|slow.down|resource.exhausted|retry in \d"
 _TOO_LONG: Final = (
     r"context.?(length|window|size|limit|overflow|exceeded|is full|shift)|exceed.{0,30}context"
-    r"|(prompt|input|message|request|conversation).{0,30}(?<!took )(?<!taking )(?<!name )"
+    r"|(prompt|input|message|request|conversation|context).{0,30}(?<!took )(?<!taking )(?<!name )"
     r"too.(long|large)|too.many.tokens|n_ctx|max(imum)?.(model|prompt|sequence).len"
     r"|maximum number of tokens|token limit|reduce the length|max_new_tokens"
 )
 _LOGIN: Final = r"api.?key|authenticat|unauthori[sz]ed|token.{0,12}(expired|revoked)|/login|\b401\b"
 _NO_MODEL: Final = (
-    r"model.{0,120}(not.(found|exist)|no longer available)|model\W{1,3}(\S+ )?(is )?not.supported"
+    r"model.{0,120}(not.(found|exist)|no longer available)|model.{0,60}not.supported"
     r"|(unknown|invalid|unsupported|no such|not a valid).model|no models? loaded"
     r"|no endpoints found|requested entity was not found"
 )
@@ -98,7 +99,7 @@ _RULES: Final = (
     ((402,), "", Kind.CREDIT),
     (_ANY, _NO_CREDIT, Kind.CREDIT),
     (_LIMITED, _USAGE_LIMIT, Kind.UNDATED_LIMIT),
-    (_LIMITED, r"(daily (quota|limit)|per.?day)(?!.*try again in)", Kind.QUOTA),
+    (_LIMITED, r"((daily|monthly) (quota|limit)|per.?day)(?!.*try again in)", Kind.QUOTA),
     (_LIMITED, _RATE_LIMIT, Kind.RATE_LIMIT),
     (_REFUSED, r"credit|billing|payment.required", Kind.CREDIT),
     ((429,), "", Kind.RATE_LIMIT),
@@ -107,6 +108,7 @@ _RULES: Final = (
     (_VAGUE, r"[ (\[]429[ )\]]|quota.{0,120}per.?minute", Kind.RATE_LIMIT),
     (_REFUSED, r"(rate|usage|your).?limit|(?<!disk )quota", Kind.QUOTA),
     (_ANY, r"(invalid|incorrect).api.?key|api.?key.{0,9}(invalid|not valid)", Kind.LOGIN),
+    ((403,), r"token.{0,12}(expired|revoked)|/login", Kind.LOGIN),
     ((403,), "", Kind.FORBIDDEN),
     (_REFUSED, _LOGIN, Kind.LOGIN),
     (_ANY, _NO_MODEL, Kind.MODEL),
