@@ -55,8 +55,16 @@ async def test_a_broken_stream_does_not_run_into_its_retry(agent):
     with AgentLab() as lab:
         async with open_chat(lab, agent) as chat:
             reply = await chat.say("BREAK{{```sh\nrm -rf ./bu}} SAY{{Here is the script}}")
-    note = "" if agent == "claude" else f"{CUT_OFF}\n\n"  # its adapter gives no signal
-    assert reply.content.decode().endswith(f"rm -rf ./bu\n```\n\n{note}Here is the script")
+    fragment = "" if agent == "claude" else f"```sh\nrm -rf ./bu\n```\n\n{CUT_OFF}\n\n"
+    assert reply.content.decode() == f"{fragment}Here is the script"
+
+
+async def test_codexs_warning_follows_its_answer(lab):
+    config = lab.home / ".codex/config.toml"
+    config.write_text(f'model = "unlisted"\n{config.read_text()}')
+    async with open_chat(lab, "codex") as chat:
+        reply = await chat.say("SAY{{Paris}}")
+    assert reply.content.startswith(b"Paris\n\n(Warning from the agent: ")
 
 
 @pytest.mark.parametrize("agent", ["claude", "codex", "gemini", "opencode"])

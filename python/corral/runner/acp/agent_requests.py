@@ -18,6 +18,8 @@ from corral.runner.acp.rpc import METHOD_NOT_FOUND, RequestError
 from corral.runner.acp.session.plan_modes import PlanModes, changes_mode
 from corral.runner.acp.session.selectors import MODE
 from corral.runner.acp.session.settings import SessionSettings
+from corral.runner.acp.tools.tool_calls import list_read_files
+from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work.work_log import WorkLog
 from corral.runner.replies.choices import Choice
 from corral.runner.replies.markdown import close_fence
@@ -39,6 +41,7 @@ class Responder:
     secrets: Secrets
     cwd: Path
     is_interrupted: bool
+    uploads: Uploads | None = None
 
     async def respond(self, method: str, params: object) -> object:
         self.secrets.reload()
@@ -89,7 +92,8 @@ class Responder:
         elif self._is_allowed(permission, request) and (option := permission.only("allow_once")):
             permission.select(option)
         else:
-            permission.facts = self._explain_command(tool_call, request.get("sessionId"))
+            identified = tool_call | {"toolCallId": call_id}
+            permission.facts = self._explain_command(identified, request.get("sessionId"))
             await self._ask(permission, request)
         if permission.selected in modes:
             self.plan_modes.choose(call_id, modes[permission.selected])
@@ -116,7 +120,7 @@ class Responder:
     def _explain_command(self, tool_call: dict[str, Any], session_id: object) -> CommandFacts:
         environment = self.connection.plan.environment
         facts = self.connection.vendor.explain_command(tool_call, environment, session_id)
-        return facts._replace(reason=self.secrets.redact_json(facts.reason))
+        return CommandFacts(*map(self.secrets.redact_json, facts))
 
     def _is_offered(self, option: Choice, tool_call: dict[str, Any]) -> bool:
         """Whether a person may choose the option. A lasting one needs the operator's consent."""
@@ -130,13 +134,18 @@ class Responder:
 
     def _is_allowed(self, permission: Permission, request: dict[str, Any]) -> bool:
         """Whether the operator or the asker has allowed the call beforehand."""
-        if self.connection.plan.permissions == "allow":
+        if self.connection.plan.permissions == "allow" or self._reads_upload(permission):
             return True
         # While another sender's background work runs, the request may come from that work.
         is_askers = self.prompt.is_running and self.late.starter == self.prompt.asker
         is_prompted = is_askers and not self.prompt.chat.unprompted
         inert = self.connection.vendor.list_inert_arguments(permission.tool_call)
         return is_prompted and self.prompt.allowances.offer(permission, request, inert)
+
+    def _reads_upload(self, permission: Permission) -> bool:
+        """Whether the call only reads files that this conversation was sent."""
+        paths = list_read_files(permission.tool_call)
+        return bool(paths and self.uploads and all(map(self.uploads.has_file, paths)))
 
     def _find_refusal(self, permission: Permission) -> str:
         """Return why a request is denied without a question, or nothing."""

@@ -113,8 +113,8 @@ class Connection:
             self.process.tether()
         writer, reader = await self.process.start()
         self._rpc = RpcPeer(writer, reader, on_request, read_update)
+        offered: dict[str, object] = {"session": {"notices": {}}}
         # Where the operator denies everything, nobody expects a question.
-        offered: dict[str, object] = {}
         if self.plan.permissions != "deny":
             offered["elicitation"] = {"form": {}}
         if find_command_vendor(self.plan.command).wants_subagent_sessions:

@@ -678,6 +678,7 @@ class Conversation:
             secrets=self.secrets,
             cwd=self.directory,
             is_interrupted=self.is_interrupted,
+            uploads=self.workplace.uploads,
         )
         return await responder.respond(method, params)
 

@@ -91,6 +91,8 @@ class UpdateRouter:
             self._session.replayed += 1
 
     def _apply_between_prompts(self, update: dict[str, Any]) -> None:
+        if update.get("sessionUpdate") == "notice" and self._late.working:
+            self._late.transcript.update(update)  # it is no reason for a message of its own
         signs = self._account.update(update, is_logged=False)
         if self._late.enabled and late_output.is_output(update):
             self._late.update(update)

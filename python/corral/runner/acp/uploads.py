@@ -72,6 +72,20 @@ class Uploads:
                 os.rename(draft, name, dst_dir_fd=folder)
         return self.directory / name
 
+    def has_file(self, path: str) -> bool:
+        """Whether a path names one of these uploads, which is still as it arrived."""
+        name = Path(path).name
+        upload = self._read().get(name)
+        if upload is None or Path(path).parent != self.directory:
+            return False
+        with (
+            contextlib.suppress(OSError),
+            _open(self._channel.directory) as parent,
+            _open(self.directory.name, parent) as folder,
+        ):
+            return _is_unchanged(folder, name, upload)
+        return False
+
     def trim(self, max_bytes: int = KEPT_MAX_BYTES) -> int:
         """Delete expired uploads, and the oldest beyond the limits. Return the size of the rest."""
         known = self._read()

@@ -80,7 +80,8 @@ class Patch:
 
     async def _add_change(self, change: Change) -> None:
         path = self._tree.top / change.path
-        self._workspace.check_path(path)
+        is_tracked = bool(change.new_mode)
+        self._workspace.check_path(path, is_tracked=is_tracked)
         self._check_secrets(os.fsencode(change.path))
         if not {change.old_mode, change.new_mode} <= _FILE_MODES or resolve(path) != path:
             raise AttachmentError(_NO_FILE)
@@ -89,7 +90,9 @@ class Patch:
             self._workspace.check_deletion(path)
             self._add_deletion(change)
             return
-        file = self._workspace.read(str(path), self._max_bytes, for_diff=True)
+        file = self._workspace.read(
+            str(path), self._max_bytes, for_diff=True, is_tracked=is_tracked
+        )
         if file is None:
             raise AttachmentError(_NO_FILE if change.path.endswith("/") else "it is gone")
         self._check_secrets(file.body)

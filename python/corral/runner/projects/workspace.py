@@ -1,8 +1,10 @@
 """Read the files that an agent links in its reply, if they are inside its workspace."""
 
+import contextlib
 import mimetypes
 import os
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -14,6 +16,17 @@ INSTRUCTIONS = (
     "final reply, like [report.pdf](out/report.pdf), and it is attached. It must be inside your "
     "working directory, and you must have read, written or copied it in this conversation. Do not "
     "link files that you only mention."
+)
+# The hidden names that `!diff` sends if git tracks the file. None is a usual place for a secret.
+_REVIEWED_FOLDERS = (".circleci", ".forgejo", ".gitea", ".github", ".gitlab")
+_REVIEWED_FILES = (
+    ".dockerignore",
+    ".editorconfig",
+    ".gitattributes",
+    ".gitignore",
+    ".gitkeep",
+    ".gitlab-ci.yml",
+    ".pre-commit-config.yaml",
 )
 
 
@@ -36,14 +49,40 @@ class Workspace:
         if self._provenance is not None and kind == "read":
             self._provenance.add_unreadable(paths)
 
-    def read(self, link: str, max_bytes: int, *, for_diff: bool = False) -> Attachment | None:
+    def locate(self, link: str, folders: Sequence[str]) -> str | None:
+        """Return the path that a link names, from the root or from one of the commands' folders.
+
+        Among several files, it is the newest, if the conversation has used no other.
+        Raises `AttachmentError` if that is unclear.
+        """
+        paths: dict[Path, Path] = {}  # both by the real path
+        versions: dict[Path, int] = {}
+        for folder in ("", *folders):
+            with contextlib.suppress(OSError, ValueError):
+                path = _join_link(self._root / folder, link)
+                real = Path(os.path.realpath(path))
+                if not self._is_outside(real):
+                    versions[real] = path.stat().st_ctime_ns
+                    paths.setdefault(real, path)
+        if not paths:
+            return None
+        newest = max(versions, key=versions.__getitem__)
+        used = [real for real, version in versions.items() if self._has_used(real, version)]
+        if len(paths) > 1 and used != [newest] and not all(map(Path.is_dir, paths)):
+            raise AttachmentError("several folders have such a file; ask for it by its full path")
+        return str(paths[newest])
+
+    def _has_used(self, real: Path, version: int) -> bool:
+        return self._provenance is None or not self._provenance.find_objection(real, version)
+
+    def read(
+        self, link: str, max_bytes: int, *, for_diff: bool = False, is_tracked: bool = False
+    ) -> Attachment | None:
         """Return the linked file, or None if the link names none. Raises `AttachmentError`."""
         try:
-            path = self._root / link
-            if not os.path.lexists(path):
-                path = self._root / unquote(link)
+            path = _join_link(self._root, link)
             # Check before opening, so that an error does not reveal what exists outside.
-            self.check_path(Path(os.path.realpath(path)))
+            self.check_path(Path(os.path.realpath(path)), is_tracked=is_tracked)
             # O_PATH opens nothing, and the kernel then names the file that we really hold.
             handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
         except PermissionError as error:
@@ -54,6 +93,7 @@ class Workspace:
             return None
         try:
             held = Path(f"/proc/self/fd/{handle}")
+            self.check_path(held.readlink(), is_tracked=is_tracked)
             return self._read_open(held, path.name, max_bytes, for_diff=for_diff)
         except OSError as error:
             raise AttachmentError("it is not readable") from error
@@ -63,7 +103,6 @@ class Workspace:
     def _read_open(
         self, handle: Path, name: str, max_bytes: int, *, for_diff: bool
     ) -> Attachment | None:
-        self.check_path(handle.readlink())
         status = handle.stat()
         if stat.S_ISDIR(status.st_mode):
             return None
@@ -89,15 +128,28 @@ class Workspace:
         if self._provenance and not self._provenance.has_deleted(real):
             raise AttachmentError("the agent is not known to have deleted it in this conversation")
 
-    def check_path(self, real: Path) -> None:
-        """Raise `AttachmentError` if no file with this path is ever sent."""
+    def _is_outside(self, real: Path) -> bool:
         is_own = self._channels in self._root.parents  # a channel's directory, or a checkout
         is_foreign = real.is_relative_to(self._channels) and not is_own
         is_hidden = any(real.is_relative_to(hidden) for hidden in self.hidden)
-        if is_foreign or is_hidden or not real.is_relative_to(self._root):
+        return is_foreign or is_hidden or not real.is_relative_to(self._root)
+
+    def check_path(self, real: Path, *, is_tracked: bool = False) -> None:
+        """Raise `AttachmentError` if such a file is never sent. Only `!diff` sets `is_tracked`."""
+        if self._is_outside(real):
             raise AttachmentError("it is outside the agent's workspace")
         if real.relative_to(self._root) in self.copied:
             raise AttachmentError("copies of the project's ignored files are never sent")
+        relative = real.relative_to(self._root)
+        names = list(relative.parts)
+        if is_tracked:
+            names = [name for name in relative.parent.parts if name not in _REVIEWED_FOLDERS]
+            if relative.name not in _REVIEWED_FILES:
+                names.append(relative.name)
         # Agents' own rules protect .env, .git and logins, and a link would get around them.
-        if any(part.startswith(".") for part in real.relative_to(self._root).parts):
+        if any(name.startswith(".") for name in names):
             raise AttachmentError("hidden files are never sent")
+
+
+def _join_link(folder: Path, link: str) -> Path:
+    return folder / link if os.path.lexists(folder / link) else folder / unquote(link)

@@ -431,13 +431,16 @@ class AcpRun(BaseRun):
             transcript.add_paragraph(COMPACTED)
         conversation.attach_schedule_requests()
         if self._has_returned_nothing(conversation):
+            for warning in transcript.notices:
+                transcript.add_paragraph(warning)
             notes, _ = transcript.split_notes()
             failure = notice(RunOutcome.AGENT_ERROR, texts.CAUSES[Kind.EMPTY_RESPONSE])
             failure = add_facts(failure, kind=Kind.EMPTY_RESPONSE, nothing_ran=True)
             return replace(failure, heard=notes)
         text, files = transcript.build_reply()
         if not (text.strip() or files):  # a clean stop does not show that anything was done
-            text = NO_REPLY.encode()[: rules.reply_max_bytes]
+            text = "\n\n".join([NO_REPLY, *transcript.notices]).encode()
+            text = text[: rules.reply_max_bytes].decode(errors="ignore").encode()
         outcome = RunOutcome.FAILED if has_failed else RunOutcome.COMPLETED
         return with_attachments(rules, RunResult(outcome, text, "", went=True), files)
 

@@ -7,10 +7,12 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from corral.core.shapes import as_list, as_object, read_text
-from corral.runner.vendors import claude_branches, claude_work
+from corral.runner.vendors import claude_branches, claude_shell, claude_streams, claude_work
 from corral.runner.vendors.default import (
     HOST_SERVER,
     HOST_TOOL,
+    SHELL_FOLDER,
+    CommandFacts,
     HomePath,
     Mark,
     SharedCommand,
@@ -38,6 +40,7 @@ _KEY_END_CHARS: Final = 20  # by which Claude recognises an approved key
 _MEMORY_SWITCH: Final = b"CLAUDE_CODE_DISABLE_AUTO_MEMORY"
 # WebFetch first asks api.anthropic.com about the host, whatever the base URL is.
 _NO_PREFLIGHT: Final = {"skipWebFetchPreflight": True}
+_FALLBACK_TITLE: Final = "Auto mode unavailable"
 _FALLBACK_NOTICE: Final = (
     "\n\n> **Auto mode unavailable:** the selected model does not support Auto mode; "
     "using Accept edits instead.\n\n"
@@ -111,6 +114,8 @@ class Claude(Vendor):
         self.has_goals = name == NAME
         self._is_recent = self.version is not None and self.version >= (0, 117)
         self.keeps_interrupted_calls = self._is_recent
+        self._shell = claude_shell.Shell()
+        self._streams = claude_streams.Streams()
         if self.version and name.endswith(f"/{self.program}"):
             if self.version <= (0, 52):
                 self.resets_cost = True
@@ -119,6 +124,17 @@ class Claude(Vendor):
 
     def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
         return self.name == NAME  # the request may come from background work
+
+    def translate_update(self, update: dict[str, Any]) -> dict[str, Any]:
+        if self._shell.folder:
+            update = update | {SHELL_FOLDER: self._shell.folder}
+        return self._streams.mark_replacement(update)
+
+    def explain_command(
+        self, tool_call: Mapping[str, Any], environment: Mapping[str, str], session_id: object
+    ) -> CommandFacts:
+        call_id = str(tool_call.get("toolCallId"))
+        return CommandFacts(folder=self._shell.folder_by_call.pop(call_id, ""))
 
     def lacks_input(self, update: Mapping[str, Any]) -> bool:
         if update.get("status", "pending") != "pending" or update.get("content"):
@@ -135,8 +151,11 @@ class Claude(Vendor):
         if self.name != NAME:
             return {}
         options: dict[str, object] = {}
+        wanted = [*claude_work.WANTED_MESSAGES, *claude_shell.WANTED_MESSAGES]
         if self._is_recent:  # an older adapter would drop CLAUDE_MODEL_CONFIG for these
             options["settings"] = claude_work.SETTINGS
+            options["includeHookEvents"] = True
+            wanted += claude_streams.WANTED_MESSAGES
         if _is_behind_proxy(environment):
             settings = as_object(options.get("settings")) or _read_model_settings(environment)
             options["settings"] = settings | _NO_PREFLIGHT
@@ -144,13 +163,16 @@ class Claude(Vendor):
             options["allowedTools"] = [f"mcp__{HOST_SERVER}__{HOST_TOOL}"]
         if not has_timers:
             options["env"] = claude_work.NO_TIMERS
-        extension = {"emitRawSDKMessages": claude_work.WANTED_MESSAGES, "options": options}
+        extension = {"emitRawSDKMessages": wanted, "options": options}
         return {"_meta": {"claudeCode": extension}}
 
     def translate_notification(self, method: str, params: Mapping[str, Any]) -> list[Sign]:
         if method != claude_work.SDK_MESSAGE:
             return []
-        return claude_work.read_sdk_message(as_object(params.get("message")))
+        message = as_object(params.get("message"))
+        self._shell.read_message(message)
+        self._streams.read_message(message)
+        return claude_work.read_sdk_message(message)
 
     def read_work(self, update: Mapping[str, Any]) -> list[Sign]:
         if "cost" in update and self._is_recent:  # only a timer's turn ends without an origin
@@ -251,6 +273,8 @@ class Claude(Vendor):
         if item.get("kind") == "think" and item.get("title") == "Compact conversation":
             yield Mark.COMPACTION
         if "messageId" not in item and read_text(item) == _FALLBACK_NOTICE:
+            yield Mark.MODE_FALLBACK
+        if item.get("sessionUpdate") == "notice" and item.get("title") == _FALLBACK_TITLE:
             yield Mark.MODE_FALLBACK
         is_isolated = as_object(item.get("rawInput")).get("isolation")
         if is_isolated or item.get("title") in ("EnterWorktree", "ExitWorktree"):

@@ -6,6 +6,7 @@ from typing import Any, Final
 from corral.core.shapes import as_object
 from corral.core.wire.status_facts import RESET_MAX_MS, read_number
 from corral.core.wire.work import WorkKind
+from corral.runner.vendors import claude_shell
 from corral.runner.vendors.work_signs import Ended, Result, Sign, Started, Turn, TurnFailed
 
 SDK_MESSAGE: Final = "_claude/sdkMessage"
@@ -25,8 +26,10 @@ _REFUSE_DURABLE: Final = (
 SETTINGS: Final = {
     "hooks": {
         "PreToolUse": [
-            {"matcher": "CronCreate", "hooks": [{"type": "command", "command": _REFUSE_DURABLE}]}
-        ]
+            {"matcher": "CronCreate", "hooks": [{"type": "command", "command": _REFUSE_DURABLE}]},
+            claude_shell.HOOK,
+        ],
+        "PostToolUse": [claude_shell.HOOK],
     }
 }
 OWN_ORIGINS: Final = ("task-notification", "peer", "coordinator", "observer", "observer-activity")

@@ -15,6 +15,9 @@ from corral.runner.vendors.work_signs import Sign
 # The MCP server and the tool with which an isolated agent asks for hosts.
 HOST_SERVER = "corral-network"
 HOST_TOOL = "request_hosts"
+# Keys that `translate_update` may add to an update.
+REPLACED_TEXT = "corral/replacedText"  # the end of the text so far, which the model has abandoned
+SHELL_FOLDER = "corral/shellFolder"
 # Each vendor's modes, its default one, and a variable that replaces that. NixOS reads it too.
 _MODES = json.loads(Path(__file__).with_name("modes.json").read_bytes())
 
@@ -43,6 +46,7 @@ class CommandFacts(NamedTuple):
 
     reason: str = ""  # in the model's words
     warning: str = ""
+    folder: str = ""  # in which it starts
 
 
 class SharedCommand(NamedTuple):

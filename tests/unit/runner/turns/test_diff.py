@@ -66,6 +66,19 @@ async def test_files_that_a_reply_could_not_send_are_only_named(runner, shop):
     assert not patch
 
 
+async def test_tracked_ci_files_are_in_the_patch_but_are_no_attachments(runner, shop):
+    await start(runner, shop)
+    reply = await runner.say(
+        "sh mkdir .github; echo ci | tee .github/ci.yml >lib/.gitignore\n"
+        f"sh echo PRIVATE | tee .github/.env >.npmrc; echo {KEY} >.github/key; git add -A\n"
+        "sh echo PRIVATE >.github/untracked\n[ci](.github/ci.yml)"
+    )
+    assert "ci.yml was not sent: hidden" in reply
+    text, patch = await diff(runner)
+    assert "Total: 6 files, 4 not sent." in text
+    assert patch.count(b"+ci\n") == 2
+
+
 async def hand_off(runner, shop, *, is_sole_user, restarts_after=""):
     async def start_desk():
         await start(runner, shop, command=CLAUDE)

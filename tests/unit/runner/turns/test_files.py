@@ -1,6 +1,7 @@
 """A reply carries only its own conversation's files, and a sender's files stay in their folder."""
 
 import asyncio
+import json
 import os
 import stat
 import time
@@ -15,6 +16,7 @@ from corral.runner.acp.output.transcript import Transcript
 from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
 from tests.unit.runner.runner_host import WAIT_S, shell
+from tests.unit.runner.turns.test_asides import CLAUDE, report
 
 LINK = "[report](report)"
 
@@ -130,3 +132,26 @@ def test_a_picture_that_a_tool_has_only_read_is_not_sent(tmp_path, kind, count):
     call = {"kind": kind, "status": "completed", "content": [{"content": image}]}
     transcript.update({"sessionUpdate": "tool_call", **call})
     assert len(transcript.build_reply()[1]) == count
+
+
+async def test_a_link_from_a_commands_folder_never_sends_another_file(shared):
+    call = {"sessionUpdate": "tool_call", "status": "completed", "rawInput": {"command": "cd web"}}
+    link = f"update {json.dumps(call)}\n{LINK}"
+    assert await list_sent(shared, f"sh mkdir web; printf web >web/report\n{link}") == [b"web"]
+    unclear = await shared.run(f"sh printf top >report\n{link}")
+    assert b"report was not sent: several folders" in unclear.reply
+    assert not unclear.attachments
+    assert await list_sent(shared, LINK) == [b"top"]
+    missing = await shared.say("[it](gone.txt) a[i](x.y) [web](web) [text](url)")
+    assert missing.endswith("(url)\n\n(gone.txt was not sent: there is no such file.)")
+
+
+async def test_claudes_reported_folder_is_in_its_question_and_leads_to_its_file(runner, tmp_path):
+    await runner.start(command=CLAUDE, working_directory=str(tmp_path))
+    output = f'corral-folder\n"tool_use_id":"call"\n{tmp_path}/web\n'
+    hook = report(subtype="hook_response", hook_event="PreToolUse", stdout=output)
+    first = await runner.run(f"sh mkdir web; printf web >web/report\n{hook}\nrun a\nrun b\n{LINK}")
+    assert b"Folder: `web`" in first.reply
+    second = await runner.answer(first, "yes")
+    assert b"Folder" not in second.reply  # the first command may have left it
+    assert await list_sent(runner, "yes", approval=second.approval.encode()) == [b"web"]

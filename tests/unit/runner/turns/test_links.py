@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.runner.projects.links import format_links
+from corral.runner.projects.links import format_links, local_path
 
 ROOTS = [Path("/srv/My Shop")]
 LINK = "[cart.py](</srv/My Shop/src/cart.py:2>)"
@@ -44,6 +44,32 @@ def test_a_link_to_a_file_becomes_its_relative_path(written, shown):
 )
 def test_code_and_other_links_stay(text):
     assert format_links(text, ROOTS) == text
+
+
+def test_every_notation_of_lines_reads_the_same(tmp_path):
+    for lines in (
+        ":L2-L4",
+        "#2-4",
+        "#l2-l4",
+        "?line=2-4",
+        "?plain=1#L2-L4",
+        ":2..4",
+        "(2-4)",
+        " (lines 2-4)",
+        "%3A2-4",
+    ):
+        assert format_links(f"[a.py](src/a.py{lines})", ROOTS) == "`src/a.py:2-4`", lines
+    for text in (
+        "[a.py#L2](a.py#L2)",
+        "[a.py:2](a.py)",
+        "[a.py](vscode://file/srv/My%20Shop/a.py:2)",
+        "【F:a.py†L2】",
+    ):
+        assert format_links(text, ROOTS) == "`a.py:2`", text
+    (tmp_path / "Makefile").touch()
+    assert format_links("[Makefile](Makefile:2,5)", [tmp_path]) == "`Makefile:2,5`"
+    for name in ("draft(2)", "issue#2", "report (2).pdf"):
+        assert local_path(name) == name
 
 
 async def test_a_question_and_a_reply_show_paths_and_sources_once(runner):

@@ -1,5 +1,6 @@
 """Uploads stay with their conversation, within limits. What an agent wrote is never deleted."""
 
+import json
 import os
 
 import pytest
@@ -135,3 +136,21 @@ async def test_any_other_conversation_keeps_its_session(runner, monkeypatch, fla
         before = await runner.say("show sessionId", **message("one", unprompted=True, one_off=flag))
     await runner.start()
     assert await runner.say("show sessionId", **message("one")) == before
+
+
+async def test_only_reading_the_conversations_own_upload_needs_no_approval(runner):
+    await runner.start()
+    await runner.say("hello", **message("two", "a"))
+    (foreign,) = runner.channels.glob("*/corral-attachments/a")
+    own = await runner.say("show cwd", **message("one", "a", "b")) + "/corral-attachments"
+    assert await runner.say(f"ask read {own}/a", **message("one")) == "allow_once"
+    command = {"kind": "read", "locations": [{"path": f"{own}/a"}], "rawInput": {"command": "x"}}
+    for steps in (
+        f"ask read {foreign}",
+        f"ask edit {own}/a",
+        f"call {json.dumps(command)}",
+        f"sh ln -sf {foreign} {own}/b\nask read {own}/b",
+    ):
+        question = await runner.run(steps, **message("one"))
+        assert question.approval, steps
+        await runner.answer(question, "no", **message("one"))

@@ -18,15 +18,16 @@ from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment, AttachmentError
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from corral.core.wire.status_facts import Todo, shorten_item
+from corral.runner.acp.tools.command_folders import CommandFolders
 from corral.runner.acp.tools.tool_calls import FIRST_TITLE, list_paths
-from corral.runner.projects.links import local_path, make_readable, replace_links
+from corral.runner.projects.links import list_file_links, local_path, make_readable, replace_links
 from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
 from corral.runner.replies.choices import escape
 from corral.runner.replies.markdown import MARKDOWN_MAX_BYTES, close_fence
 from corral.runner.replies.quiet import QUIET_REPLY, is_quiet_word
 from corral.runner.replies.redaction import WITHHELD, Secrets
-from corral.runner.vendors.default import Mark
+from corral.runner.vendors.default import REPLACED_TEXT, Mark
 from corral.runner.vendors.registry import has_mark
 
 PROGRESS_MAX_BYTES = 4096
@@ -37,6 +38,7 @@ OVERFLOW_SHOWN_MAX_BYTES = 16 * 1024
 TEXT_MAX_BYTES = 4 * 1024 * 1024  # fits an attachment; beyond it, the oldest text is dropped
 LINKS_MAX = 256
 NOTES_MAX = 8  # about files that were not sent
+NOTICES_MAX = 5  # the newest are kept
 CAUSE_MAX_CHARS = 300
 CUT_OFF = "(The model's response was cut off here, and the agent tried again.)"
 _TOOL_FIELDS = ("name", "title", "kind", "rawInput", "content", "locations")
@@ -80,6 +82,7 @@ class Transcript:
     ) -> None:
         self.text = bytearray()
         self.files: list[Attachment] = []
+        self.notices: list[str] = []  # the agent's warnings, as paragraphs that follow its answer
         self.has_answer = False  # the text is more than blanks and the runner's notes
         self.may_be_quiet = False  # its reader takes `QUIET_REPLY` for no reply
         self.todo: Todo | None = None
@@ -94,6 +97,8 @@ class Transcript:
         self._secrets = secrets or Secrets({})
         self._workspace = workspace
         self._roots = roots
+        self._folders = CommandFolders()
+        self._file_links: set[str] = set()  # those that get a note if they lead nowhere
         self._explanation = ("", "")  # the latest, as it was shown and as it was written
         self._tool_calls: dict[str, dict[str, Any]] = {}
         self._new_paragraph = False
@@ -228,6 +233,7 @@ class Transcript:
         if is_in_code or not (starts_line and ends_line):
             return
         replace_links(text, self._keep_link)
+        self._file_links.update(list_file_links(text))
         kept = before + after.lstrip(b" ").lstrip(b"\n")
         removed_bytes = len(self.text) - len(kept)
         self._replace_text(kept)
@@ -254,6 +260,7 @@ class Transcript:
         if self.too_large:  # the reply's own text gets room before any linked file
             is_attached = self._attach(overflow, first=True)
         self._attach_linked_files()
+        self._append_notices()
         if not is_attached:
             if not self.too_large:  # notes and replaced links may have changed the size
                 return bytes(self.text), self.files
@@ -269,15 +276,22 @@ class Transcript:
 
     def _attach_linked_files(self) -> None:
         """Attach the files that the agent has linked, and add a note on those that are not sent."""
-        for path in self._pending_links:
-            self._attach_link(path, explicit=True)
-        for path in self._posted_links:
+        self._file_links.update(list_file_links(self.text.decode()))
+        for path in (*self._pending_links, *self._posted_links):
             self._attach_link(path)
         if self._workspace is not None:
             self._replace_text(replace_links(self.text.decode(), self._attach_link).encode())
         self._replace_text(self._make_readable(self.text.decode()))
         for sentence in self._file_notes:
             self.note(sentence)
+
+    def _append_notices(self) -> None:
+        """Add the notices, unless they would make a blank or quiet reply look like an answer."""
+        text = self.text.decode().strip()
+        is_silent = not text or (self.may_be_quiet and is_quiet_word(text))
+        if self.files or not is_silent:
+            for notice in self.notices:
+                self.add_paragraph(notice)
 
     def build_explanation(self) -> tuple[str, list[Attachment]]:
         """Return the whole reply, in a size that leaves room for a question after it."""
@@ -296,6 +310,10 @@ class Transcript:
 
     def update(self, update: dict[str, Any]) -> None:
         """Apply one `session/update`. Thoughts are never shown, and plans only as progress."""
+        self._folders.observe(update)
+        if abandoned := update.get(REPLACED_TEXT):
+            self.remove_ending(str(abandoned))
+            self._new_paragraph = True
         is_writing = self.has_answer and not self._new_paragraph
         if is_writing and "_meta" in update and has_mark(update, Mark.RETRY):
             self.add_remark(CUT_OFF)
@@ -311,11 +329,22 @@ class Transcript:
                 self._apply_tool_update(update)
             case "tool_call_update":
                 self._apply_tool_update(update)
+            case "notice":
+                self._add_notice(update)
             case "plan":
                 redacted = self._secrets.redact_json(as_list(update.get("entries")))
                 entries = [as_object(entry) for entry in redacted]
                 self.todo = _summarise_plan(entries)
                 self._checklist = "\n".join(_format_plan_entry(entry) for entry in entries)
+
+    def _add_notice(self, update: Mapping[str, Any]) -> None:
+        text = str(update.get("title") or "")
+        if description := update.get("description"):
+            text = f"{text.rstrip('.:')}: {description}"
+        label = "Notice" if update.get("severity") == "info" else "Warning"
+        notice = f"({label} from the agent: {escape(self._secrets.redact_json(text))})"
+        if text and notice not in self.notices:
+            self.notices = [*self.notices, notice][-NOTICES_MAX:]
 
     def _apply_tool_update(self, update: dict[str, Any]) -> None:
         call = self.tool_call(update)
@@ -389,9 +418,11 @@ class Transcript:
             self._add_file("The schedule request", None, data=data)
 
     def remove_ending(self, text: str) -> None:
-        """Drop an error message that the agent has also written as its last words."""
+        """Drop the agent's last words if they are this text, such as an error's message."""
         ending = self._secrets.redact(text.strip().encode(errors="replace"))
         self._replace_text(self.text.rstrip().removesuffix(ending).rstrip())
+        self._conclusion_start = min(self._conclusion_start, len(self.text))
+        self._explained_bytes = min(self._explained_bytes, len(self.text))
 
     def remove_paragraph(self, text: str) -> None:
         """Drop the last paragraph that is exactly this text."""
@@ -473,14 +504,15 @@ class Transcript:
         else:
             self._attach(file)
 
-    def _attach_link(self, path: str, *, explicit: bool = False) -> bool:
-        """Attach a local file. Text such as `a[i](x)` looks like a link, so it gets no note."""
+    def _attach_link(self, path: str) -> bool:
+        """Attach a local file, or note why it is not sent."""
         if path not in self._links and len(self._links) < LINKS_MAX and self._workspace:
             self._links[path] = False
             try:
-                if file := self._workspace.read(path, self._rules.attachments_max_bytes):
+                found = self._workspace.locate(path, self._folders.paths)
+                if file := self._workspace.read(found or path, self._rules.attachments_max_bytes):
                     self._links[path] = self._attach(file)
-                elif explicit:
+                elif path in self._pending_links or (path in self._file_links and not found):
                     self._note_unsent(path, "there is no such file")
             except AttachmentError as error:
                 self._note_unsent(path, str(error))

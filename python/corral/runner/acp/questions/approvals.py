@@ -226,6 +226,7 @@ def format_question(
     facts = facts or CommandFacts()
     heading = heading or _choose_heading(tool_call, has_plan=bool(plan))
     paragraphs = [shown_plan, f"{heading} {facts.warning}".rstrip(), details]
+    paragraphs.append(tool_calls.describe_folder(facts.folder, cwd))
     if reason := escape(facts.reason):
         paragraphs.append(f"Reason: {reason}")
     paragraphs.append(format_choices(options))

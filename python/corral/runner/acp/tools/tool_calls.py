@@ -38,6 +38,7 @@ _VERBS = {  # by action, in the list's order
     "read": "read",
 }
 _ACTION_OF_KIND = {"delete": "deleted", "move": "moved", "edit": "changed", "read": "read"}
+_RANGE_ARGUMENTS = ("offset", "limit", "pages")
 _WRITES_WHOLE_FILE = re.compile(r"writ(e|ing)\b", re.IGNORECASE)
 
 
@@ -55,6 +56,28 @@ def list_paths(tool_call: Mapping[str, Any]) -> list[str]:
     """Return the files that a call names in its locations and diffs."""
     paths = [*list_locations(tool_call), *(diff["path"] for diff in list_diffs(tool_call))]
     return list(dict.fromkeys(paths))
+
+
+def list_read_files(tool_call: Mapping[str, Any]) -> list[str]:
+    """Return a call's files if reading them is all that it does. A command may do more."""
+    arguments = tool_call.get("rawInput") or {}
+    if tool_call.get("kind") != "read" or list_diffs(tool_call) or not isinstance(arguments, dict):
+        return []
+    paths = list_locations(tool_call)
+    for key, value in arguments.items():
+        is_path = "path" in key.lower() and value in paths
+        if not (is_path or key in _RANGE_ARGUMENTS):
+            return []
+    return paths
+
+
+def describe_folder(folder: str, cwd: Path | None) -> str:
+    """Name a command's folder, unless it is unknown or the working directory."""
+    if cwd is not None and not Path(folder).is_relative_to(cwd):
+        cwd = Path(os.path.realpath(cwd))
+    if not folder or Path(folder) == cwd:
+        return ""
+    return f"Folder: {format_code(_name_file(folder, cwd))}"
 
 
 def summarise(update: Mapping[str, Any], cwd: Path, secrets: Secrets) -> dict[str, str]:
