@@ -9,7 +9,7 @@ from corral.core.failures.kinds import Kind
 from corral.core.failures.texts import CAUSES
 from corral.core.wire.released_texts import find_reset
 from corral.runner.acp.output.transcript import CUT_OFF
-from tests.contract.agents import AgentChannel, house_with
+from tests.contract.agents import AgentChannel, files_of, house_with
 from tests.crash.test_real_agents import CLAUDES, PRESETS, share_channels
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, find_preset, write
 
@@ -57,6 +57,14 @@ async def test_a_broken_stream_does_not_run_into_its_retry(agent):
             reply = await chat.say("BREAK{{```sh\nrm -rf ./bu}} SAY{{Here is the script}}")
     fragment = "" if agent == "claude" else f"```sh\nrm -rf ./bu\n```\n\n{CUT_OFF}\n\n"
     assert reply.content.decode() == f"{fragment}Here is the script"
+
+
+async def test_claudes_question_and_link_follow_its_shell_to_another_folder(lab):
+    async with open_chat(lab, "claude") as chat:
+        steps = 'RUN{{d=web; mkdir $d; cd "$d"}} NEXT RUN{{printf hi >a.txt}} THEN{{[a](a.txt)}}'
+        question = await chat.answer(await chat.say(steps), "yes")
+        assert b"Folder: `web`" in question.content
+        assert files_of(await chat.answer(question, "yes")) == {"a.txt": b"hi"}
 
 
 async def test_codexs_warning_follows_its_answer(lab):

@@ -174,10 +174,9 @@ async def test_a_plan_is_markdown_and_offers_no_wider_mode(chat):
 
 
 @pytest.mark.suite("quick")
-async def test_a_silent_stop_fails_and_long_text_becomes_a_file(chat):
+async def test_a_silent_stop_is_answered_and_long_text_becomes_a_file(chat):
     silent = await chat.say("silent")
-    assert silent.outcome == "agent_error"
-    assert b"its model returned nothing" in silent.content
+    assert (silent.outcome, silent.content) == ("completed", b"The agent ended without a reply.")
     reply = await chat.say("narrate 20000")
     assert reply.outcome == "completed"
     assert reply.content.endswith(b"line 19999\n")

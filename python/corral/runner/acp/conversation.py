@@ -604,7 +604,7 @@ class Conversation:
         await self.late.wait_until_silent()
         if prompt.is_cancelled:
             return "cancelled"
-        prompt.expects_reply = not is_slash_command(text)
+        prompt.set_expectations(self.connection.vendor, is_command=is_slash_command(text))
         self._begin_prompt(prompt, request)
         if self.connection.vendor.has_goals:
             self.account.apply(read_goal_command(text.decode(errors="replace")))

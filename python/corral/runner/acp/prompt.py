@@ -15,7 +15,7 @@ from corral.runner.acp.questions.approvals import Permission, find_plan
 from corral.runner.acp.questions.open_questions import Question
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.replies.outcome import AgentError
-from corral.runner.vendors.default import Mark
+from corral.runner.vendors.default import Mark, Vendor
 from corral.runner.vendors.registry import has_mark
 
 TRAILING_QUIET_S = 0.5
@@ -67,6 +67,8 @@ class Prompt:
     is_end_reported: bool = False  # by a sign, which can follow its response
     has_delegated: bool = False  # it has started a subagent
     expects_reply: bool = False  # it was sent, is no command, and no tool has run
+    may_work_unseen: bool = False  # it was sent to an agent that may not report its tool calls
+    is_command: bool = False  # it was sent as a slash command
 
     @property
     def is_running(self) -> bool:
@@ -94,12 +96,20 @@ class Prompt:
     @property
     def has_failed_before_work(self) -> bool:
         """Whether the agent could not use its model, and has reported nothing but that error."""
+        if self.may_work_unseen:
+            return False
         if not isinstance(self.result, AgentError) or not is_model_error(self.result.failure.kind):
             return False
         text = read_text(self.last_chunk).strip()
         if text and text in self.result.diagnosis:  # the agent also wrote the error as a message
             return self.outputs == 1
         return self.outputs == 0
+
+    def set_expectations(self, vendor: Vendor, *, is_command: bool) -> None:
+        """Decide what the agent's silence will mean. Call this just before the prompt is sent."""
+        self.is_command = is_command
+        self.may_work_unseen = not vendor.reports_all_calls
+        self.expects_reply = vendor.reports_all_calls and not is_command
 
     def mark_sent(self) -> None:
         """Start on the request or its follow-up, which inherits no allowance."""

@@ -232,7 +232,12 @@ class AcpRun(BaseRun):
         may_retry = self._plan.auto_continue and not self.ending
         result = add_facts(result, made_progress=conversation.work.has_progress)
         if result.outcome == RunOutcome.AGENT_ERROR:
-            return allow_retry(result) if may_retry else result
+            retried = allow_retry(result) if may_retry else result
+            prompt = conversation.current
+            if retried.failure.safe_stop_ms and prompt.is_command and prompt.may_work_unseen:
+                # A command is repeated without a note that part of it may be done.
+                return add_facts(result, obstacle=Obstacle.NO_PROOF)
+            return retried
         result = add_facts(result, kind=Kind.KILLED)
         if not may_retry:
             return result

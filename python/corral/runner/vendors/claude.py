@@ -63,6 +63,7 @@ _INSUFFICIENT_ARGUMENTS: Final = {
 
 class Claude(Vendor):
     keyword = "claude"
+    agent_names = ("claude-agent-acp", "claude-code-acp")
     provider = "anthropic"
     program = "claude-agent-acp"
     login_arguments = ("--cli", "auth", "login")
@@ -113,7 +114,7 @@ class Claude(Vendor):
         self.reports_cost_after_cancel = name == NAME
         self.has_goals = name == NAME
         self._is_recent = self.version is not None and self.version >= (0, 117)
-        self.keeps_interrupted_calls = self._is_recent
+        self.keeps_interrupted_calls = self.reports_all_calls and self._is_recent
         self._shell = claude_shell.Shell()
         self._streams = claude_streams.Streams()
         if self.version and name.endswith(f"/{self.program}"):

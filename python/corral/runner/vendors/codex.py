@@ -104,6 +104,7 @@ _NOT_FOUND: Final = re.compile(
 
 class Codex(Vendor):
     keyword = "codex"
+    agent_names = ("codex-acp",)
     provider = "openai"
     program = "codex-acp"
     login_arguments = ("cli", "login", "--device-auth")
@@ -141,7 +142,8 @@ class Codex(Vendor):
 
     def __init__(self, name: str = "", version: str = "") -> None:
         super().__init__(name, version)
-        self.keeps_interrupted_calls = self.version is not None and self.version >= (2, 13)
+        is_recent = self.version is not None and self.version >= (2, 13)
+        self.keeps_interrupted_calls = self.reports_all_calls and is_recent
         self.has_goals = name == NAME
         self.pursues_goals_alone = name == NAME
         self._subagents = codex_work.Subagents()

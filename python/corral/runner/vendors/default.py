@@ -89,6 +89,7 @@ class Vendor:
     """The quirks of one agent process. `name` and `version` are from its `initialize` response."""
 
     keyword = ""  # in the names of the vendor's agents
+    agent_names: tuple[str, ...] = ()  # of those that report every tool call, without a scope
     program = ""  # the preset's
     login_arguments: tuple[str, ...] = ()  # with which that program logs in without a browser
     login_step = "set its API key, or log in with the agent's own program as its user"
@@ -102,6 +103,8 @@ class Vendor:
         self.name = name
         numbers = re.match(r"(\d{1,9})\.(\d{1,9})", version)
         self.version = (int(numbers[1]), int(numbers[2])) if numbers else None
+        # ACP requires no reports, so any other agent's silence does not prove that nothing ran.
+        self.reports_all_calls = name.lower().rpartition("/")[2] in self.agent_names
         self.marks_own_cycles = False
         self.reports_cost_after_cancel = False
         self.keeps_interrupted_calls = False  # in its history, so that the model can see them

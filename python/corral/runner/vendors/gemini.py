@@ -28,6 +28,7 @@ _OTHER_LOGIN: Final = re.compile(r'"selectedType"\s*:\s*"(?!gemini-api-key")[^"]
 
 class Gemini(Vendor):
     keyword = "gemini"
+    agent_names = ("gemini-cli",)
     provider = "gemini"
     session_store = HomePath(*_HOME, ".gemini/tmp")
     settings_file = _SETTINGS.name

@@ -15,6 +15,7 @@ _VARIABLE: Final = re.compile(r"\{env:(\w+)\}")
 
 class Opencode(Vendor):
     keyword = "opencode"
+    agent_names = ("opencode",)
     program = "opencode"
     login_arguments = ("auth", "login")
     login_step = "set the provider's key, or run `opencode auth login` as the agent's user"

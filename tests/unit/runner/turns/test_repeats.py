@@ -9,6 +9,7 @@ from corral.core.wire import attachments, status_facts
 from corral.runner.acp.questions.approvals import Permission
 from corral.runner.protocol.messages import Go, Progress
 from corral.runner.replies.choices import Choice
+from tests.unit.runner.turns.test_asides import CLAUDE
 
 TWO_STEPS = "First I build.\nrun make\ntool read a\nNow I test.\nrun pytest\ntool read b\nAll pass."
 PLAN = {"toolCallId": "p", "title": "Start?", "rawInput": {"plan": "Rewrite it all."}}
@@ -110,7 +111,7 @@ async def test_the_todo_list_and_a_reset_are_reported_as_data(runner):
 
 @pytest.mark.suite("ci")
 async def test_nothing_ran_if_a_known_error_comes_before_any_output(runner):
-    await runner.start()
+    await runner.start(command=CLAUDE)
     limit = "You've hit your limit, resets 8am (UTC)"
     for script, nothing_ran in {
         f"error {limit}": True,
