@@ -89,7 +89,7 @@ async def test_a_model_that_returns_nothing_is_a_failure(lab, agent):
     [
         ("claude", "HTTP429 ERROR{{Extra usage is required for long context.}}", "extra usage"),
         ("codex", "HTTP429 CODE{{project_spend_limit_exceeded}}", "spend limit"),
-        ("claude", "HTTP429 ERROR{{It has crossed its monthly usage threshold.}}", "higher tier"),
+        ("claude", "HTTP429 AFTER90 ERROR{{Over its monthly usage threshold.}}", "higher tier"),
         ("claude", "HTTP413", "too large"),
         ("codex", "HTTP502 ERROR{{certificate_invalid}}", "TLS certificate"),
         ("codex", "HTTP400 CODE{{cyber_policy}} ERROR{{Possible cybersecurity risk.}}", "policy"),
