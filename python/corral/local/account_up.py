@@ -23,7 +23,7 @@ from corral.core import files
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, CorralError, UnavailableError, UsageError
 from corral.core.settings import load
-from corral.local import cross_signing
+from corral.local import cross_signing, first_chats
 from corral.local.config import accounts
 from corral.local.config.description import Description
 from corral.local.notes import print_warning
@@ -262,14 +262,19 @@ async def _explain_refusal(stack: BridgeStack, code: str, *, forget_password: bo
 
 
 def explain_usage(settings: BridgeSettings) -> list[str]:
-    lines = ["On your phone, or in any Matrix app:"]
-    for name, agent in settings.agents.items():
-        if people := settings.list_people(name):
-            step = f"as {' or '.join(people)}, accept the invitation from {agent.account}"
-        else:
-            step = f"start a direct chat with {agent.account}"
-        lines.append(f"  {step}, and write: hello")
-    return lines
+    """Return the steps for a deployment whose invitations nobody has answered."""
+    return first_chats.format_steps(settings, {})
+
+
+async def list_first_steps(directory: Path, *, may_record: bool = False) -> list[str]:
+    """Return the steps that are still open in a running deployment."""
+    settings = await asyncio.to_thread(_load_settings, directory)
+    if settings is None:
+        return []
+    answered = await first_chats.find_answered(settings, directory)
+    if may_record:
+        first_chats.record_answered(directory, answered)
+    return first_chats.format_steps(settings, answered)
 
 
 def _read_record(directory: Path) -> list[str]:

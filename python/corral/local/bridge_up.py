@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from corral.local import start, up_options
+from corral.local.notes import escape_lines
 from corral.local.stack import own_agent
 from corral.local.stack.bridge import (
     BridgeStack,
@@ -25,7 +26,8 @@ async def up(options: Options, mode: Mode = EMBEDDED) -> None:
 def print_usage(stack: BridgeStack, console: str = "") -> None:
     """Print how to talk to the agent, with a Matrix client and without one."""
     usage = start.format_bridge_usage(stack, console, is_new=True)
-    print(f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it\n{usage}", flush=True)
+    summary = f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it"
+    print(escape_lines(f"{summary}\n{usage}"), flush=True)
 
 
 def main(argv: Sequence[str]) -> int:

@@ -11,3 +11,12 @@ def print_note(*lines: str) -> None:
 
 def print_warning(problem: str, *hints: str) -> None:
     print_note(f"warning: {problem}", *hints)
+
+
+def print_error(error: object) -> None:
+    """An error can have several lines, such as the end of a log."""
+    print_note(*str(error).expandtabs().split("\n"))
+
+
+def escape_lines(text: str) -> str:
+    return "\n".join(map(printable, text.split("\n")))

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.http import proxies
+from corral.core.text import printable
 from corral.cowboy import planned_restart
 from corral.local import (
     account_up,
@@ -28,6 +29,7 @@ from corral.local import (
 )
 from corral.local.config.file import Configuration
 from corral.local.lookup import Purpose, find_deployment
+from corral.local.notes import escape_lines
 from corral.local.servers.redis import write_private
 from corral.local.servers.synapse import PYTHON_VARIABLE
 from corral.local.stack import daemon_faults, lifecycle, own_agent
@@ -238,7 +240,7 @@ def _name_program(table: Mapping[str, Any]) -> str:
 
 
 def _note(message: str) -> None:
-    print(f"service: {message}", file=sys.stderr, flush=True)
+    print(f"service: {escape_lines(message)}", file=sys.stderr, flush=True)
 
 
 def _warn_of_garbage_collection(configuration: Configuration, variables: Mapping[str, str]) -> None:
@@ -273,7 +275,7 @@ def show_status() -> int:
     if state["ActiveState"] != "active":
         print(f"It is not ready. For the cause, run: {JOURNAL}")
         if failure := _read_failure(directory):
-            print(f"Its last start failed: {failure}")
+            print(f"Its last start failed: {escape_lines(failure)}")
         if not _has_process(state):
             print(f"Start it with: {hints.program()} service restart")
         return 1
@@ -282,10 +284,12 @@ def show_status() -> int:
     if not is_receiving:
         print("It is running, but an account cannot receive messages.")
     for finding in problems:
-        print(f"Warning: {finding.text}\n  Next step: {finding.hint}")
+        print(f"Warning: {printable(finding.text)}\n  Next step: {printable(finding.hint)}")
     damage = _list_damaged_agents(directory)
-    for line in (*damage, *asyncio.run(cross_signing.list_next_steps(directory))):
-        print(line)
+    steps = asyncio.run(cross_signing.list_next_steps(directory))
+    steps += asyncio.run(account_up.list_first_steps(directory))
+    for line in (*damage, *steps):
+        print(escape_lines(line))
     print((directory / USAGE_FILE).read_text(encoding="utf-8"), end="")
     return 0 if is_receiving and not damage else 1
 
@@ -371,5 +375,5 @@ def main(argv: Sequence[str]) -> int:
     except SystemExit as error:
         return 64 if error.code else 0
     except (CorralError, OSError) as error:
-        print(f"service: {error}", file=sys.stderr)
+        _note(str(error))
         return getattr(error, "exit_code", 74)

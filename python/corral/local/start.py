@@ -2,7 +2,6 @@
 
 import asyncio
 import shlex
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
@@ -10,6 +9,7 @@ from pathlib import Path
 from typing import Self
 
 from corral.local import account_up, cross_signing, hints, reachability, stores, take_over
+from corral.local.notes import print_note
 from corral.local.servers import wait
 from corral.local.servers.preloading import hold_program
 from corral.local.servers.supervisor import Supervisor
@@ -28,7 +28,7 @@ from corral.local.stack.console import ConsoleSocket
 from corral.local.stack.cowboy import READY_TIMEOUT_S, REDIS, AgentStack
 from corral.local.stack.crash_loops import run_watched
 from corral.local.stack.lifecycle import run_until_interrupted
-from corral.local.stack.mode import EMBEDDED, Mode
+from corral.local.stack.mode import EMBEDDED, USAGE_FILE, Mode
 from corral.local.stack.operator_env import write_environment
 from corral.local.stack.outbox import OutboxReader
 from corral.local.stack.port_watch import PortWatch
@@ -74,6 +74,8 @@ def run_locked(directory: Path, prepare: Callable[[], Parts], mode: Mode) -> int
 
 async def run_parts(parts: Parts, mode: Mode) -> None:
     """Run until cancelled."""
+    if (parts.bridge or parts.remote) and _is_restart(parts.directory):
+        print_note("starting …")
     async with AsyncExitStack() as stops:
         if parts.bridge:
             stops.push_async_exit(parts.bridge)  # it stops its agents too
@@ -103,6 +105,8 @@ async def _serve(parts: Parts, mode: Mode) -> None:
 
             is_new = await trial_room.set_up(bridge)
     elif agents:
+        if not is_plain:
+            _print_starting(parts, *parts.processes)
         await _start_agents(agents, parts.processes, is_plain=is_plain)
     await asyncio.to_thread(stores.record_stores, parts.directory)
     damage = await _find_damaged_agents(parts, mode)
@@ -124,6 +128,7 @@ async def _serve(parts: Parts, mode: Mode) -> None:
     usage = f"Console: {console.link}"
     if bridge:
         usage = format_bridge_usage(bridge, usage, is_new=is_new)
+        steps += await _list_first_steps(bridge)
     elif parts.remote:
         usage = "\n".join([*parts.remote.explain_usage(), usage])
     elif agents:
@@ -138,6 +143,14 @@ async def _serve(parts: Parts, mode: Mode) -> None:
         await mode.stay(resident)
 
 
+async def _list_first_steps(stack: BridgeStack) -> list[str]:
+    if stack.options.has_synapse:
+        return []
+    if not _is_restart(stack.base):
+        return account_up.explain_usage(stack.settings)
+    return await account_up.list_first_steps(stack.base, may_record=True)
+
+
 async def _find_damaged_agents(parts: Parts, mode: Mode) -> dict[str, str]:
     if parts.agents is None:
         return {}
@@ -149,8 +162,6 @@ async def _find_damaged_agents(parts: Parts, mode: Mode) -> dict[str, str]:
 
 async def _start_agents(agents: AgentStack, processes: Sequence[str], *, is_plain: bool) -> None:
     """`is_plain` means that neither a bridge nor a gateway runs."""
-    if not is_plain:
-        _print_starting(", ".join(processes))
     await agents.__aenter__()  # starts Redis; `run_parts` has arranged the exit
     if is_plain:  # the others write their own
         write_environment(agents)
@@ -176,7 +187,7 @@ async def _start_bridge(stack: BridgeStack, parts: Parts, mode: Mode) -> bool:
     # The bridge runs last. It would count a server that is still starting as an outage.
     with hold_program(stack.supervisor, BRIDGE, _list_bridge_modules(stack)):
         await _start_dependencies(stack, parts, watch)
-        _print_starting(BRIDGE)
+        _print_starting(parts, BRIDGE)
         await cross_signing.apply_plan(stack.base)
         await watch.check()
     await watch.start(BRIDGE, stack.start)
@@ -203,7 +214,7 @@ async def _start_dependencies(stack: BridgeStack, parts: Parts, watch: PortWatch
         for name in names:
             if name not in stack.processes:
                 continue
-            _print_starting(name)
+            _print_starting(parts, name)
             await watch.start(name, stack.start)
             if name == POSTGRES:
                 await take_over.apply_request(stack.base, stack.postgres.dsn("bridge"))
@@ -211,6 +222,7 @@ async def _start_dependencies(stack: BridgeStack, parts: Parts, watch: PortWatch
     async def start_agents() -> None:
         await start_in_order(AGENT)
         if parts.agents:
+            _print_starting(parts, *parts.processes)
             await _start_agents(parts.agents, parts.processes, is_plain=False)
         # Synapse takes longest. Any earlier, the bridge's imports would take its share of the CPU.
         stack.supervisor.launch(BRIDGE)
@@ -224,8 +236,14 @@ async def _start_dependencies(stack: BridgeStack, parts: Parts, watch: PortWatch
     await wait.run_together([*steps, start_agents()])
 
 
-def _print_starting(names: str) -> None:
-    print(f"up: starting {names} …", file=sys.stderr, flush=True)
+def _is_restart(directory: Path) -> bool:
+    return (directory / USAGE_FILE).exists()
+
+
+def _print_starting(parts: Parts, *names: str) -> None:
+    """Only the first start, which creates the databases, is slow enough to show its progress."""
+    if not _is_restart(parts.directory):
+        print_note(f"starting {', '.join(names)} …")
 
 
 async def _show_replies(deployment: AgentStack, resident: Resident) -> None:
@@ -281,8 +299,11 @@ def _explain_trial(stack: BridgeStack, *, is_new: bool) -> list[str]:
 def format_bridge_usage(stack: BridgeStack, console: str, *, is_new: bool) -> str:
     if stack.options.has_synapse:
         lines = _explain_trial(stack, is_new=is_new)
-    else:
+    elif is_new:
         lines = account_up.explain_usage(stack.settings)
+    else:
+        accounts = [str(agent.account) for agent in stack.settings.agents.values()]
+        lines = [f"Agents: {', '.join(accounts)}"]
     if console:
         lines.append(console)
     for name, hook in stack.settings.webhooks.items():

@@ -13,6 +13,7 @@ from corral.core.errors import CorralError
 from corral.local import account_up, own_path, start, take_over, up_options
 from corral.local.command_line import hide_arguments
 from corral.local.config import file, last_start
+from corral.local.notes import print_error
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, bridge, own_agent
 from corral.local.stack.bridge import A2A_NAME
@@ -133,7 +134,7 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
     except SystemExit as error:
         return 64 if error.code else 0
     except CorralError as error:
-        print(f"up: {error}", file=sys.stderr)
+        print_error(error)
         return error.exit_code
     mode = Mode(owns_process, given.service)
     writable: list[Path] = []

@@ -106,6 +106,8 @@ async def test_one_command_gives_an_encrypted_chat_that_survives_a_restore(
     assert not (base / "synapse").exists()
 
     with shell.up(*flags, "--", "rev"):
+        assert "invitation" not in shell.printed
+        assert shell.printed.count("up: starting") == 1
         asked = await alice.say(room, "stressed")
         await alice.sees(room, BOT, "desserts")
     await alice.say(room, "reward")

@@ -5,8 +5,11 @@ from unittest.mock import Mock
 import pytest
 
 from corral.core.errors import CorralError
-from corral.local import host_offers, sandbox, terminal
+from corral.local import host_offers, sandbox, terminal, up
 from corral.local.config import isolation, sandboxes
+from corral.local.stack import lifecycle
+from corral.local.stack.mode import Mode
+from corral.local.stack.own_agent import OwnAgent
 from corral.runner.network.hosts import Host, parse_hosts
 from corral.runner.network.refusals import append_refusal
 from tests.harness.agents.lab import write
@@ -89,6 +92,38 @@ def test_the_start_names_what_the_agent_can_still_read(start, tmp_path, capsys):
             "a copy of OPENAI_API_KEY in ~/a/history."
         ),
     ]
+
+
+def test_a_restart_repeats_only_warnings_and_changes(configure, tmp_path, capsys, monkeypatch):
+    def read_start(line):
+        configuration = configure(line)
+        configuration.check_agents()
+        configuration.store(save=False)
+        return capsys.readouterr().err
+
+    monkeypatch.setattr(OwnAgent, "check", lambda _: None)
+    monkeypatch.setenv("GH_TOKEN", "secret")
+    (tmp_path / "up").mkdir()
+    assert "has a home for" in read_start("--unattended --env=GH_TOKEN --acp -- cat")
+    again = read_start("")
+    assert "It can still read: GH_TOKEN" in again
+    assert "No budget stops" in again
+    assert "has a home for" not in again
+    assert "Allowed hosts" not in again
+    assert "Allowed hosts: none" in read_start("--check")
+    assert "Allowed hosts: a.org" in read_start("--allow-host=a.org")
+
+
+def test_no_line_of_a_start_has_a_control_character(configure, tmp_path, capsys):
+    folder = tmp_path / "a\x1b[2J"
+    folder.mkdir()
+    configure(f"--dir={folder} --sandbox -- cat").store(save=False)
+    configure(f"--dir={folder}")
+    assert up.main([f"--config={folder}/missing"])
+    lifecycle.run_to_exit_status(folder, Mock(side_effect=KeyboardInterrupt), "")
+    printed = capsys.readouterr().err + Mode().choose_greeting(folder, str(folder), str(folder))
+    assert "a\\x1b[2J" in printed
+    assert "\x1b" not in printed
 
 
 @pytest.mark.parametrize("save", ["", "--save"])

@@ -1,4 +1,7 @@
-"""The doctor's list of the invitations to direct chats that were not accepted."""
+"""Find the invitations to direct chats that were not accepted."""
+
+from collections.abc import AsyncIterator
+from typing import Any
 
 from mautrix.api import Path
 
@@ -30,21 +33,37 @@ async def check_invitations(settings: BridgeSettings, client: MatrixRooms) -> li
     return findings
 
 
+async def has_answered(client: MatrixRooms, agent: str, person: str) -> bool:
+    """Whether the person is known to have accepted or declined, or to have a chat of their own."""
+    account = client.user_id(agent)
+    chats = as_dict(await client.get(agent, Path.v3.user[account].account_data["m.direct"]))
+    async for member in _read_memberships(client, agent, person, chats.get(person)):
+        if as_dict(member, "content").get("membership") != "invite":
+            return True
+    return isinstance(await resolve_room(client, RoomDirectory(client), agent, person), str)
+
+
 async def _describe_answer(
     client: MatrixRooms, agent: str, person: str, room_ids: object
 ) -> str | None:
     """Return the words for an open or declined invitation, or None if there is neither."""
+    async for member in _read_memberships(client, agent, person, room_ids):
+        before = as_dict(member, "unsigned", "prev_content").get("membership")
+        after = as_dict(member, "content").get("membership")
+        if after == "invite":
+            return "has not accepted"
+        if before == "invite" and after == "leave":
+            return "has declined"
+    return None
+
+
+async def _read_memberships(
+    client: MatrixRooms, agent: str, person: str, room_ids: object
+) -> AsyncIterator[dict[str, Any]]:
     for entry in as_list(room_ids):
         room_id = as_id(entry)
         if not room_id:
             continue
         for member in as_list(await client.member_events(agent, room_id)):
-            if member.get("state_key") != person:
-                continue
-            before = as_dict(member, "unsigned", "prev_content").get("membership")
-            after = as_dict(member, "content").get("membership")
-            if after == "invite":
-                return "has not accepted"
-            if before == "invite" and after == "leave":
-                return "has declined"
-    return None
+            if member.get("state_key") == person:
+                yield member

@@ -66,7 +66,9 @@ def log_operator_action(what: str, job_id: str, by: str, *, before: str, after: 
 
 
 def log_conflict(txn_id: str, answer: str) -> None:
-    _log.warning("transaction conflict", txn_id=txn_id, answer=answer)
+    """A new epoch loses nothing, and is routine after a restart of Synapse on SQLite."""
+    log = _log.info if answer == "epoch" else _log.warning
+    log("transaction conflict", txn_id=txn_id, answer=answer)
 
 
 def log_call(job: Job, what: str, message_id: str) -> None:

@@ -18,6 +18,7 @@ from typing import Final, Self
 from corral.core import files
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, CorralError
+from corral.local.briefing import Briefing
 from corral.local.config import (
     accounts,
     agents,
@@ -135,6 +136,7 @@ class Configuration:
     flag_lists: hand_edits.FlagLists = field(default_factory=dict)  # to record
     program_agent: str = ""  # the agent whose program is on the command line
     is_exposed: bool = False  # the file is in a folder that a sandbox can write
+    briefing: Briefing = field(default_factory=Briefing, compare=False)
 
     @property
     def text(self) -> str:
@@ -190,9 +192,9 @@ class Configuration:
                 else:
                     agent.check()
                 sandboxes.warn_of_hidden(name, agent)
-                isolation.announce_limits(name, agent, self.directory)
-                unattended.announce_freedom(name, agent, bridge)
-                sandboxes.announce_sharing(name, self.description, self.directory)
+                isolation.announce_limits(name, agent, self.directory, self.briefing)
+                unattended.announce_freedom(name, agent, bridge, self.briefing)
+                sandboxes.announce_sharing(name, self.description, self.directory, self.briefing)
             except (CorralError, OSError) as error:
                 is_other_agent = names_agent and name != self.program_agent
                 if only_warn or (is_other_agent and _list_unset(agent)):
@@ -239,6 +241,7 @@ class Configuration:
         if not save and self.stored != self.tables:
             print_note(f"these options apply to this start only; --save writes them to {path}")
         self._record_file_in_use(save=save)
+        self.briefing.store(self.directory)
 
     def _record_file_in_use(self, *, save: bool) -> None:
         """Let the next start find this file, or a copy if it is outside the deployment."""
@@ -304,6 +307,8 @@ def configure(
     paths = (*writable, *sandboxes.list_writable(combined.description.agents.values()))
     folders = [Path(os.path.realpath(path)) for path in paths]
     is_exposed = not file.generated and bool(folders) and passes_through(file.path, folders)
+    if not getattr(given, "check", False):  # which explains everything
+        combined = replace(combined, briefing=Briefing.read(given.dir))
     return replace(combined, program_agent=name if program else "", is_exposed=is_exposed)
 
 

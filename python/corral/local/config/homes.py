@@ -16,6 +16,7 @@ from corral.core.sqlfiles import load_sql
 from corral.cowboy import strictjson
 from corral.gateway import domain
 from corral.local import shared_identity
+from corral.local.briefing import Briefing
 from corral.local.config import accounts
 from corral.local.config.description import USER, Description
 from corral.local.notes import print_note
@@ -88,11 +89,18 @@ def store_homes(name: str, plan: SandboxPlan, homes: HomesPlan) -> None:
         write_durably(homes.folder / RECORD_FILE, json.dumps(asdict(record)).encode())
 
 
-def announce_homes(name: str, agent: OwnAgent, homes: HomesPlan, bridge: Mapping[str, Any]) -> None:
+def announce_homes(
+    name: str,
+    agent: OwnAgent,
+    homes: HomesPlan,
+    bridge: Mapping[str, Any],
+    briefing: Briefing | None = None,
+) -> None:
     owner = homes.owner or f"`corral say`; agents.{name}.owner can name a person"
-    lines = [f"{agent.directory} and any saved login serve only {owner}."]
+    details = [f"{agent.directory} and any saved login serve only {owner}."]
+    lines = []
     if agent.owner not in ("", homes.owner):
-        lines.append(f"To hand them to {agent.owner}, edit {homes.folder / RECORD_FILE}.")
+        lines.append(f"To make {agent.owner} the owner, edit {homes.folder / RECORD_FILE}.")
     if shared := [*agent.plan_sandbox().workplaces[1:], *agent.sandbox_writable]:
         paths = ", ".join(map(str, shared))
         lines.append(f"All can write, and so influence each other through: {paths}.")
@@ -103,8 +111,9 @@ def announce_homes(name: str, agent: OwnAgent, homes: HomesPlan, bridge: Mapping
             room = settings.get("room")
             lines.append(f"The webhook {hook} shares the conversation and the home of {room}.")
     if not agent.isolate:
-        lines.append("The homes stay apart, although isolate is now off.")
-    print_note(f"{name} has a home for each person, group room and webhook", *lines)
+        details.append("The homes stay apart, although isolate is now off.")
+    briefing = briefing or Briefing()
+    briefing.explain(f"{name} has a home for each person, group room and webhook", details, lines)
 
 
 def _read_record(folder: Path) -> Record | None:

@@ -14,8 +14,9 @@ from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
 from corral.core.http import proxies
 from corral.local import hints
+from corral.local.briefing import Briefing
 from corral.local.config import git_servers, key_copies
-from corral.local.notes import print_note, print_warning
+from corral.local.notes import print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
 from corral.runner.network import apis, launch, refusals
@@ -75,7 +76,9 @@ def _list_git_servers(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) 
     return trusted
 
 
-def announce_limits(name: str, agent: OwnAgent, directory: Path) -> None:
+def announce_limits(
+    name: str, agent: OwnAgent, directory: Path, briefing: Briefing | None = None
+) -> None:
     """Print what an isolated agent can reach and read. Raises `ConfigError`."""
     plan = agent.sandbox_plan
     if plan is None or plan.network is None:
@@ -95,13 +98,17 @@ def announce_limits(name: str, agent: OwnAgent, directory: Path) -> None:
         for host in reach.allowed
         if host.is_localhost and not launch.can_keep_port(host)
     ]
+    warnings = []
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
         command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
-        lines.append(f"It has no key. To let it reach its vendor with a login: {command} --login")
+        warnings.append(
+            f"It has no key. To let it reach its vendor with a login: {command} --login"
+        )
     if readable := list(_list_readable_secrets(agent, reach, variables)):
-        lines.append(f"It can still read: {'; '.join(readable)}.")
-    print_note(f"{name} is isolated", *lines)
+        warnings.append(f"It can still read: {'; '.join(readable)}.")
+    briefing = briefing or Briefing()
+    briefing.explain(f"{name} is isolated", lines, warnings)
 
 
 def _list_readable_secrets(

@@ -4,7 +4,6 @@ No other module takes a setting from a generated file or a marker.
 """
 
 import os
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -17,9 +16,11 @@ from corral.local.config.agents import PROGRAM_KEYS, describe_agent
 from corral.local.config.description import Description, needs_bridge
 from corral.local.config.expanded_presets import find_preset, fold_preset, read_preset
 from corral.local.config.toml_text import Tables
+from corral.local.notes import print_note
 from corral.local.servers import config_files
 from corral.local.stack.bridge import AGENT_NAME as ECHO
 from corral.local.stack.own_agent import FILE_NAME, SYSTEM_OPTION, Chat, OwnAgent
+from corral.local.unit_file import find_service
 
 BRIDGE_FILE: Final = "bridge.json"
 SYNAPSE_FILE: Final = "synapse/homeserver.json"
@@ -42,7 +43,8 @@ def import_agent(directory: Path) -> OwnAgent | None:
         preset = read_preset("claude")  # all presets agree on them
         for key in ("shared_memory", "turn_timeout_s", "approval_timeout_s"):
             agent.runner.setdefault(key, preset[key])
-    print(f"up: using the saved agent {program!r}; delete {path} to reset it", file=sys.stderr)
+    if directory != find_service():  # where a start without flags is the rule
+        print_note(f"using the saved agent {program!r}; delete {path} to reset it")
     match agent.runner["command"]:  # earlier releases refuse a file with another key
         case [_, "-IS", _, "--url", url, "--model", model, *rest] if agent.is_chat:
             system = "".join(rest).removeprefix(SYSTEM_OPTION)

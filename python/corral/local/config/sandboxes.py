@@ -13,9 +13,10 @@ from typing import Final
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError
 from corral.local import hints, unit_file
+from corral.local.briefing import Briefing
 from corral.local.config import isolation, paths
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
-from corral.local.notes import print_warning
+from corral.local.notes import print_note, print_warning
 from corral.local.servers.redis import write_private
 from corral.local.stack import location, trust
 from corral.local.stack.own_agent import OwnAgent
@@ -93,12 +94,14 @@ def _locate_people(name: str, directory: Path) -> Path:
     return (directory / HOMES_FOLDER / name).with_suffix(location.PEOPLE_SUFFIX)
 
 
-def announce_sharing(name: str, described: Description, directory: Path) -> None:
+def announce_sharing(
+    name: str, described: Description, directory: Path, briefing: Briefing | None = None
+) -> None:
     agent = described.agents[name]
     if agent.homes:
         from corral.local.config.homes import announce_homes
 
-        announce_homes(name, agent, agent.homes, described.bridge or {})
+        announce_homes(name, agent, agent.homes, described.bridge or {}, briefing)
     elif (folder := _locate_people(name, directory)).exists():
         warning = f"{name} has no sandbox, so its users leave their homes and sessions in {folder}"
         hint = "any of them can have it read those; --isolate keeps them apart"
@@ -313,24 +316,24 @@ def store_plans(agents: Mapping[str, OwnAgent], directory: Path) -> None:
 
             store_homes(name, plan, plan.homes)
         if stored.pop(name, None) is None:
-            print(_explain_change(name, plan, directory), file=sys.stderr, flush=True)
+            _announce_change(name, plan, directory)
         write_private(plan.home.with_suffix(".json"), _complete_plan(agent).format_json())
     # The remaining plans belong to agents that are gone or no longer have a sandbox.
     for path in stored.values():
         path.unlink()
 
 
-def _explain_change(name: str, plan: SandboxPlan, directory: Path) -> str:
+def _announce_change(name: str, plan: SandboxPlan, directory: Path) -> None:
     command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
     network = "" if plan.network else "The network stays open. "
     sessions = "" if plan.homes else "sessions, "
-    return (
-        f"up: {name} now runs in a sandbox, with the private home {plan.home}\n"
-        f"  Its earlier {sessions}logins and settings stay behind in {plan.user_home}, "
-        "as do your git settings and SSH keys.\n"
-        "  Only Claude's deny and ask rules apply inside. "
-        "--sandbox-instructions adds your instructions and skills.\n"
-        f"  To let it push over SSH: {command} --ssh-key\n"
-        f"  To log in with a subscription: {command} --login\n"
-        f"  {network}What it writes in a project may later run outside the sandbox."
+    print_note(
+        f"{name} now runs in a sandbox, with the private home {plan.home}",
+        f"Its earlier {sessions}logins and settings stay behind in {plan.user_home}, "
+        "as do your git settings and SSH keys.",
+        "Only Claude's deny and ask rules apply inside. "
+        "--sandbox-instructions adds your instructions and skills.",
+        f"To let it push over SSH: {command} --ssh-key",
+        f"To log in with a subscription: {command} --login",
+        f"{network}What it writes in a project may later run outside the sandbox.",
     )

@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.core.errors import UsageError
+from corral.local.briefing import Briefing
 from corral.local.config import agents
 from corral.local.config.expanded_presets import find_preset, read_preset
 from corral.local.config.toml_text import Tables
-from corral.local.notes import print_note
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.replies.markdown import format_duration
 from corral.runner.vendors.default import Freedom, Vendor
@@ -50,12 +50,14 @@ def _find_reviewed_mode(vendor: Vendor) -> str:
     return modes[0] if modes else ""
 
 
-def announce_freedom(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> None:
+def announce_freedom(
+    name: str, agent: OwnAgent, bridge: Mapping[str, Any], briefing: Briefing | None = None
+) -> None:
     """Say what an agent with these settings does while nobody watches. `bridge` may be empty."""
     runner = agent.runner
     if not (agent.isolate and "auto_continue" in runner):
         return
-    lines = [f"{name} works unattended", _describe_approvals(runner)]
+    lines = []
     turn = f"A turn may take {format_duration(agent.turn_timeout_s)}"
     if not runner["auto_continue"]:
         lines.append(f"{turn}. With auto_continue = false, a failure waits for a person.")
@@ -71,11 +73,13 @@ def announce_freedom(name: str, agent: OwnAgent, bridge: Mapping[str, Any]) -> N
         for job, settings in bridge.get(f"{kind}s", {}).items()
         if settings.get("agent") == name
     ]
+    warnings = [_describe_approvals(runner)]
     if bridge:
         jobs.append("schedules made in a chat")
-        lines.append(f"These get the same rights: {', '.join(jobs)}.")
-    lines.append("No budget stops a running turn, so set a spend limit at your provider.")
-    print_note(*lines)
+        warnings.append(f"These get the same rights: {', '.join(jobs)}.")
+    warnings.append("No budget stops a running turn, so set a spend limit at your provider.")
+    briefing = briefing or Briefing()
+    briefing.explain(f"{name} works unattended", lines, warnings)
 
 
 def _describe_approvals(runner: Mapping[str, Any]) -> str:

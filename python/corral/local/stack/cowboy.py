@@ -21,6 +21,7 @@ from corral.core.errors import UnavailableError
 from corral.core.files import describe_loss
 from corral.core.redis.append_only import check_files, strip_trailing_zeros
 from corral.cowboy.settings import REPLY_FOLDER
+from corral.local.notes import print_note
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
 from corral.local.servers.redis_data import APPEND_ONLY, choose_server
@@ -225,7 +226,7 @@ class AgentStack:
         check_files(self.server.directory / APPEND_ONLY)
         self.server.write()
         if repair := strip_trailing_zeros(self.server.directory / APPEND_ONLY):
-            print(f"up: {repair}", file=sys.stderr, flush=True)
+            print_note(repair)
         await self.supervisor.start(REDIS)
         return self
 

@@ -7,7 +7,6 @@ import asyncio
 import fcntl
 import os
 import signal
-import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Any, TypeVar
 
 from corral.core.errors import CorralError, UnavailableError
 from corral.local import hints
+from corral.local.notes import print_error, print_note
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import location
@@ -96,7 +96,7 @@ async def print_events(supervisor: Supervisor) -> None:
                 detail = f" (status {event.code})"
             elif event.cause:
                 detail = f" ({event.cause})"
-            print(f"up: {event.process} {event.what}{detail}", file=sys.stderr, flush=True)
+            print_note(f"{event.process} {event.what}{detail}")
         printed = len(supervisor.timeline)
         await supervisor.next_event()
 
@@ -134,12 +134,12 @@ def run_to_exit_status(directory: Path, deployment: Callable[[], None], see: str
     try:
         deployment()
     except (KeyboardInterrupt, asyncio.CancelledError):
-        print(f"up: stopped; everything is kept in {directory}", file=sys.stderr)
+        print_note(f"stopped; everything is kept in {directory}")
         return 0
     except wait.WaitTimeoutError as error:
-        print(f"up: {error}; see {see}", file=sys.stderr)
+        print_error(f"{error}; see {see}")
         return UnavailableError.exit_code
     except CorralError as error:
-        print(f"up: {error}", file=sys.stderr)
+        print_error(error)
         return error.exit_code
     return 0

@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.errors import CorralError
+from corral.core.text import printable
 from corral.local import hints
+from corral.local.notes import escape_lines
 from corral.local.servers.redis import write_private
 from corral.local.stack.resident import Resident
 
@@ -30,6 +32,9 @@ class Mode:
 
         `steps` are left to do. They are not stored, because they can be done while it runs.
         """
+        summary = printable(summary)
+        usage = escape_lines(usage)
+        steps = [escape_lines(step) for step in steps]
         write_private(directory / USAGE_FILE, usage + "\n")
         if self.is_service:
             summary += f"; `{hints.program()} service status` shows how to use it"
