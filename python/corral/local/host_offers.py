@@ -34,7 +34,7 @@ def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]
     if not offered:
         return
     if not terminal.has_terminal():
-        _note("to allow a host, repeat this in a terminal, or start the agent with --allow-host")
+        _note("to allow a host, repeat this in a terminal, or start with --add --allow-host")
         return
 
     terminal.discard_input()  # the command may have made the terminal type an answer

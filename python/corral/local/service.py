@@ -59,7 +59,6 @@ def install(argv: Sequence[str]) -> int:
     if given.check or given.processes or given.server or given.agent != AGENT_NAME:
         raise UsageError("a service takes none of PROCESS, --agent, --server and --check")
     installed = unit_file.read_directory()
-    unit = unit_file.find_path()
     if installed not in (None, given.dir):
         raise UsageError(
             f"the service already runs {installed}",
@@ -70,7 +69,11 @@ def install(argv: Sequence[str]) -> int:
     state = _read_state() if installed else {}
     if _is_called_by_service(state):
         _adopt_variables(given.dir, [*KEPT, *proxies.VARIABLES])  # an agent has its own
+    if given.only_adds:
+        _keep_saved_values(given)
     variables = _collect_variables(configuration)
+    used = {*variables, *KEPT, *proxies.VARIABLES}
+    deleted = [name for name in unit_file.read_variables(given.dir) if name not in used]
     unit_file.check_variables(variables)
     origin = unit_file.read_origin() if installed else Path.cwd()
     text = unit_file.format_unit(given.dir, bridge=given.bridge, origin=origin)
@@ -79,7 +82,7 @@ def install(argv: Sequence[str]) -> int:
     passwords = account_up.ask_passwords(configuration.description, given.dir)
     # A running service holds the lock, and reads these files only when it starts.
     with nullcontext() if _has_process(state) else lifecycle.locked(given.dir):
-        _print_replacements(configuration, variables)
+        _print_replacements(configuration)
         account_up.store_passwords(passwords)
         account_up.plan_signing(given, may_ask=True)
         if given.take_over:
@@ -87,15 +90,25 @@ def install(argv: Sequence[str]) -> int:
         configuration.store(save=given.save or configuration.stored != configuration.tables)
         write_private(given.dir / VARIABLES_FILE, unit_file.format_variables(variables))
 
+    try:
+        _enable_unit(text)
+        _warn_of_garbage_collection(configuration, variables)
+        _note(f"installed {unit_file.find_path()}")
+        return _restart_unit(state, configuration, now=given.now)
+    finally:
+        sys.stdout.flush()  # so that these lines are the last in a pipe too
+        for line in configuration.describe_removed("service", "install", deleted=deleted):
+            _note(line)
+
+
+def _enable_unit(text: str) -> None:
+    unit = unit_file.find_path()
     unit.parent.mkdir(parents=True, exist_ok=True)
     write_private(unit, text)
     unit.chmod(0o644)
     _systemctl("daemon-reload")
     _systemctl("enable", UNIT)
     os.sync()  # systemd does not flush the link that starts the unit at boot
-    _warn_of_garbage_collection(configuration, variables)
-    _note(f"installed {unit}")
-    return _restart_unit(state, configuration, now=given.now)
 
 
 def restart(*, now: bool = False) -> int:
@@ -209,6 +222,21 @@ def _adopt_variables(directory: Path, dropped: Sequence[str]) -> None:
     os.environ.update(saved)
 
 
+def _keep_saved_values(given: argparse.Namespace) -> None:
+    """`--add` takes from this shell only what its flags name. It may have another key or PATH."""
+    passed = given.configuration.variable_names
+    named = [*given.env, "PATH"] if given.sandbox_tools else given.env
+    for name, value in unit_file.read_variables(given.dir).items():
+        if name in named:
+            continue
+        if name in passed and os.environ.get(name, value) != value:
+            _note(f"{name} keeps its saved value; --env {name} takes this shell's")
+        if name in (*passed, *own_agent.INHERITED):
+            os.environ[name] = value
+        elif name == PYTHON_VARIABLE:
+            os.environ.setdefault(name, value)
+
+
 def _collect_variables(configuration: Configuration) -> dict[str, str]:
     """An agent's variable that this shell lacks keeps its value from the last installation."""
     names = configuration.variable_names
@@ -218,7 +246,7 @@ def _collect_variables(configuration: Configuration) -> dict[str, str]:
     return {name: os.environ[name] for name in (*KEPT, *names) if name in os.environ} | network
 
 
-def _print_replacements(configuration: Configuration, variables: Mapping[str, str]) -> None:
+def _print_replacements(configuration: Configuration) -> None:
     agents = configuration.tables.get("agents", {})
     for name, old in configuration.file.recall().get("agents", {}).items():
         new = agents.get(name)
@@ -226,9 +254,6 @@ def _print_replacements(configuration: Configuration, variables: Mapping[str, st
             _note(f"this replaces the agent {name} ({_name_program(old)})")
         elif any(old.get(key) != new.get(key) for key in PROGRAM_KEYS):
             _note(f"agent {name}: {_name_program(new)} replaces {_name_program(old)}")
-    for name in unit_file.read_variables(configuration.directory):
-        if name not in variables and name not in (*KEPT, *proxies.VARIABLES):
-            _note(f"no agent uses {name} any more, so its saved value is deleted")
 
 
 def _name_program(table: Mapping[str, Any]) -> str:

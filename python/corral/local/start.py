@@ -106,7 +106,7 @@ async def _serve(parts: Parts, mode: Mode) -> None:
             is_new = await trial_room.set_up(bridge)
     elif agents:
         if not is_plain:
-            _print_starting(parts, *parts.processes)
+            _print_starting(parts.directory, *parts.processes)
         await _start_agents(agents, parts.processes, is_plain=is_plain)
     await asyncio.to_thread(stores.record_stores, parts.directory)
     damage = await _find_damaged_agents(parts, mode)
@@ -187,7 +187,7 @@ async def _start_bridge(stack: BridgeStack, parts: Parts, mode: Mode) -> bool:
     # The bridge runs last. It would count a server that is still starting as an outage.
     with hold_program(stack.supervisor, BRIDGE, _list_bridge_modules(stack)):
         await _start_dependencies(stack, parts, watch)
-        _print_starting(parts, BRIDGE)
+        _print_starting(stack.base, BRIDGE)
         await cross_signing.apply_plan(stack.base)
         await watch.check()
     await watch.start(BRIDGE, stack.start)
@@ -214,7 +214,7 @@ async def _start_dependencies(stack: BridgeStack, parts: Parts, watch: PortWatch
         for name in names:
             if name not in stack.processes:
                 continue
-            _print_starting(parts, name)
+            _print_starting(stack.base, name)
             await watch.start(name, stack.start)
             if name == POSTGRES:
                 await take_over.apply_request(stack.base, stack.postgres.dsn("bridge"))
@@ -222,7 +222,7 @@ async def _start_dependencies(stack: BridgeStack, parts: Parts, watch: PortWatch
     async def start_agents() -> None:
         await start_in_order(AGENT)
         if parts.agents:
-            _print_starting(parts, *parts.processes)
+            _print_starting(parts.directory, *parts.processes)
             await _start_agents(parts.agents, parts.processes, is_plain=False)
         # Synapse takes longest. Any earlier, the bridge's imports would take its share of the CPU.
         stack.supervisor.launch(BRIDGE)
@@ -240,9 +240,9 @@ def _is_restart(directory: Path) -> bool:
     return (directory / USAGE_FILE).exists()
 
 
-def _print_starting(parts: Parts, *names: str) -> None:
+def _print_starting(directory: Path, *names: str) -> None:
     """Only the first start, which creates the databases, is slow enough to show its progress."""
-    if not _is_restart(parts.directory):
+    if not _is_restart(directory):
         print_note(f"starting {', '.join(names)} …")
 
 

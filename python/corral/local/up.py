@@ -13,7 +13,7 @@ from corral.core.errors import CorralError
 from corral.local import account_up, own_path, start, take_over, up_options
 from corral.local.command_line import hide_arguments
 from corral.local.config import file, last_start
-from corral.local.notes import print_error
+from corral.local.notes import print_error, print_note
 from corral.local.servers.redis import write_private
 from corral.local.stack import agent_host, bridge, own_agent
 from corral.local.stack.bridge import A2A_NAME
@@ -124,6 +124,8 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
     """With `owns_process`, a deployment that has started replaces the calling program."""
     try:
         given = up_options.parse(argv)
+        for setting, entries in given.configuration.removed.items():  # the start may fail
+            print_note(f"{setting} no longer has {', '.join(entries)}")
         if given.check:
             text = f"# {given.configuration.file.path}\n{given.configuration.text}"
             sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
@@ -136,7 +138,8 @@ def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
     except CorralError as error:
         print_error(error)
         return error.exit_code
-    mode = Mode(owns_process, given.service)
+    removals = given.configuration.describe_removed("up", "--save")
+    mode = Mode(owns_process, given.service, tuple(f"up: {line}" for line in removals))
     writable: list[Path] = []
     for agent in given.configuration.description.agents.values():
         if plan := agent.sandbox_plan:

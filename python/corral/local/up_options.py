@@ -35,6 +35,7 @@ COMMON_OPTIONS = (
     "--project",
     "--unattended",
     "--save",
+    "--add",
 )
 NOW_HELP = "interrupt running turns, instead of waiting up to five minutes for them"
 DESCRIPTION = """\
@@ -68,6 +69,9 @@ def parse(
     purpose = Purpose.CHECK if given.check else Purpose.START
     if command_name == "service install":
         purpose = Purpose.INSTALL
+    given.only_adds = given.add and not _find_named_agent(given, command)
+    if given.only_adds and purpose is Purpose.INSTALL and not (given.dir or given.config):
+        given.dir = find_service()  # from any directory, because no agent moves there
     given.dir = find_deployment(given.dir, purpose, kind=kind, config=given.config)
     if given.print_dir:
         print(given.dir)
@@ -242,6 +246,7 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
     add("--print-dir", action="store_true", help="print that directory and exit")
     add("--config", type=Path, metavar="FILE", help="use this corral.toml, now and from now on")
     add("--save", action="store_true", help="write these options to the deployment's corral.toml")
+    add("--add", action="store_true", help="let list flags such as --allow add, and not replace")
     add("--check", action="store_true", help="validate and print the configuration, and exit")
     add("--service", action="store_true", help="print no secrets or replies; close registration")
     if command_name == "service install":

@@ -237,3 +237,21 @@ def test_an_expanded_preset_is_reported_until_a_preset_is_saved(name):
     start("--save --preset codex")
     assert read_scout() == {"preset": "codex", "shared_memory": True}
     assert not file.check_presets(FILE.parent)
+
+
+def test_add_keeps_every_entry_and_lasts_only_if_saved():
+    FILE.write_text(WITH_ACCOUNTS)
+    flags = "--add --account @bot:corral.test --allow @kim:corral.test --env-file keys"
+    assert len(start(flags).description.bridge["allowed_senders"]) == 3
+    assert FILE.read_text() == WITH_ACCOUNTS
+    start(f"--save {flags}")
+    assert read_allowed() == ["@me", "@friend", "@kim"]
+    assert "env_files = ['~/keys']" in FILE.read_text()
+    assert "# until May" in FILE.read_text()
+
+
+def test_add_does_not_lock_out_the_people_on_an_agents_own_list():
+    table = "command = ['cat']\naccount = '@bot:a.test'\nallowed_senders = ['@me:a.test']"
+    FILE.write_text(f"[agents.scout]\n{table}")
+    with pytest.raises(UsageError, match="its own list"):
+        start("--save --add --allow @kim:a.test")

@@ -348,3 +348,24 @@ def test_a_sandbox_is_saved_and_hides_the_accounts_password(served):
     assert "stay behind" not in run("service install", 1).output
     assert "sandbox = true" in run("up --check").stdout
     assert Path("password").absolute() in read_plan(served, None).hidden
+
+
+@pytest.mark.parametrize("save", ["", "--save"])
+def test_what_a_list_flag_removed_comes_last_with_a_command_that_adds_it(served, save):
+    printed = run(f"service install {save} --allow @kim:example.org --env NEW", 1, NEW="1").output
+    alerts, deleted, removed, command = printed.splitlines()[-4:]
+    assert "alerts now go to @kim" in alerts
+    assert "KEY any more, so its saved value is deleted" in deleted
+    assert removed.endswith("bridge.allowed_senders: @me:example.org")
+    assert "removed" not in run(command.partition(": corral ")[2], 1).output
+    assert '["@kim:example.org", "@me:example.org"]' in (served / "corral.toml").read_text()
+    run("service install --allow @kim:example.org", 1)
+    assert "@me:" not in (served / "corral.toml").read_text()
+
+
+def test_add_takes_only_the_named_variable_from_another_shell(served, tmp_path, monkeypatch):
+    before = unit_file.read_variables(served)
+    monkeypatch.chdir(tmp_path)
+    run("service install --add --env NEW", 1, NEW="1", KEY="personal", PATH=str(tmp_path))
+    assert unit_file.read_variables(served) == before | {"NEW": "1"}
+    assert 'env = ["KEY", "NEW"]' in run("up --check").stdout

@@ -18,6 +18,7 @@ from typing import Final, Self
 from corral.core import files
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError, CorralError
+from corral.core.text import printable
 from corral.local.briefing import Briefing
 from corral.local.config import (
     accounts,
@@ -34,6 +35,7 @@ from corral.local.config import (
     paths,
     sandbox_tools,
     sandboxes,
+    saved_lists,
     toml_text,
     unattended,
 )
@@ -137,6 +139,9 @@ class Configuration:
     program_agent: str = ""  # the agent whose program is on the command line
     is_exposed: bool = False  # the file is in a folder that a sandbox can write
     briefing: Briefing = field(default_factory=Briefing, compare=False)
+    removed: hand_edits.FlagLists = field(default_factory=dict)  # saved entries that flags replace
+    flagged_agent: str = ""  # the agent that flags such as --env change
+    former_operator: str | None = None  # the first allowed person, if --allow has removed anybody
 
     @property
     def text(self) -> str:
@@ -146,6 +151,20 @@ class Configuration:
     def variable_names(self) -> list[str]:
         """The variables that the agents take from the environment."""
         return [name for agent in self.description.agents.values() for name in agent.env]
+
+    def describe_removed(self, *command: str, deleted: Sequence[str] = ()) -> list[str]:
+        """Return the last lines of a command that has saved flags, and `deleted` variables."""
+        words = [*command, "--dir", str(self.directory)]
+        accounts = self.description.accounts
+        if len(accounts) > 1 and self.flagged_agent in accounts:
+            words += ["--account", accounts[self.flagged_agent]]
+        lines = saved_lists.describe_removed(self.removed, words, deleted)
+        before = self.former_operator
+        operator = (self.description.bridge or {}).get("operator", "nobody")
+        if before and before != operator and "operator" not in self.tables["bridge"]:
+            change = f"alerts now go to {operator}; bridge.operator can name {before} again"
+            lines.insert(0, printable(change))
+        return lines
 
     def drop_missing_variables(self, given: argparse.Namespace) -> Self:
         """Let the program on the command line start without what only an earlier one needed."""
@@ -288,7 +307,11 @@ def configure(
     tables = copy.deepcopy(file.tables)
     program = flags.read_program(given, command)
     name = _choose_agent(given, file, has_program=bool(program))
-    if table := _patch_agent(given, file, name, program, amends=amends):
+    table = _recall_agent(given, file, name, program, amends=amends)
+    saved = copy.deepcopy(file.recall())
+    saved.setdefault("agents", {}).setdefault(name, {}).update(copy.deepcopy(table))
+    _patch_agent(given, file, name, table, program, amends=amends)
+    if table:
         tables.setdefault("agents", {})[name] = table
     if getattr(given, "sandbox_tools", False):
         local = description.read_local_agents(tables, file.path.parent, given.dir)
@@ -301,8 +324,15 @@ def configure(
             print_warning(f"--sandbox applies to {name}; the agent {other} has no sandbox")
     lists = {f"agents.{name}.{key}": entries for key, entries in flags.read_lists(given).items()}
     if given.allow:
-        lists["bridge.allowed_senders"] = given.allow
-    combined = _combine(given, file, tables, name if program else None, lists, amends=amends)
+        lists[saved_lists.SENDERS] = list(given.allow)
+    named = name if program else None
+    combined = _combine(given, file, tables, named, lists, saved=saved, amends=amends)
+    if amends:
+        removed = saved_lists.find_removed(saved, tables, lists, file.path.parent)
+        combined = replace(combined, removed=removed, flagged_agent=name)
+    if saved_lists.SENDERS in combined.removed:
+        first = accounts.find_first_person(saved, combined.description.default_agent)
+        combined = replace(combined, former_operator=first)
 
     paths = (*writable, *sandboxes.list_writable(combined.description.agents.values()))
     folders = [Path(os.path.realpath(path)) for path in paths]
@@ -324,10 +354,10 @@ def _choose_agent(given: argparse.Namespace, file: ConfigFile, *, has_program: b
     return next(iter(local), agent_host.AGENT_NAME)
 
 
-def _patch_agent(
+def _recall_agent(
     given: argparse.Namespace, file: ConfigFile, name: str, program: Tables, *, amends: bool
 ) -> Tables:
-    """Return the agent's table with the flags applied. It is empty if there is no agent."""
+    """Return the agent's table with its new program. It is empty if there is no agent."""
     old = file.recall().get("agents", {}).get(name, {})
     table: Tables = copy.deepcopy(old)
     if file.generated and not program:
@@ -343,8 +373,23 @@ def _patch_agent(
         table |= {key: old[key] for key in own_agent.SANDBOX_KEYS if key in old}
         if given.sandbox is None and not getattr(given, "isolate", None):
             print_note("the agent keeps its sandbox; --no-sandbox ends it")
+    return table
+
+
+def _patch_agent(
+    given: argparse.Namespace,
+    file: ConfigFile,
+    name: str,
+    table: Tables,
+    program: Tables,
+    *,
+    amends: bool,
+) -> None:
+    """Apply the other flags to the agent's table."""
     named = flags.patch_settings(table, given, merges=amends or not file.generated)
-    if "allowed_hosts" in named and (file.generated or not amends):  # otherwise `_combine` does it
+    replaces_hosts = "allowed_hosts" in named and not getattr(given, "add", False)
+    if replaces_hosts and (file.generated or not amends):  # otherwise `_merge_lists` does it
+        old = file.recall().get("agents", {}).get(name, {})
         _keep_saved_hosts(old, table, name, file.path, given.dir)
     # Tell the user which saved keys a new program inherits.
     named |= {*program, *own_agent.SANDBOX_KEYS, *agents.BRIDGE_KEYS}
@@ -353,7 +398,6 @@ def _patch_agent(
     kept = [key for key in table if key not in named]
     if program and kept:
         print_note(f"agents.{name} keeps {', '.join(kept)} from {file.path}")
-    return table
 
 
 def _keep_saved_hosts(old: Tables, table: Tables, name: str, path: Path, directory: Path) -> None:
@@ -389,6 +433,7 @@ def _combine(
     agent: str | None,
     lists: hand_edits.FlagLists,
     *,
+    saved: Tables,
     amends: bool = False,
 ) -> Configuration:
     """`tables` already have the user's own agent. `agent` is its name, if the flags named it."""
@@ -404,14 +449,10 @@ def _combine(
         stored[agents_only.KEY] = True
     hand_edits.keep_spellings(file.tables, tables, file.path.parent)
 
-    record: hand_edits.FlagLists = {}
-    if amends or file.generated:
-        is_known = _is_last_file(file.path, given.dir)
-        recorded = hand_edits.read_flag_lists(given.dir) if is_known else {}
-        may_ask = amends and getattr(given, "may_ask", False)
-        record = hand_edits.keep_added_entries(
-            file.tables, tables, lists, recorded, file.path, may_ask=may_ask
-        )
+    record = _merge_lists(given, file, saved, tables, lists, amends=amends)
+    if file.generated:  # which remembers its agent's lists
+        for setting in lists.keys() - {saved_lists.SENDERS}:
+            hand_edits.find_list(stored, setting)[:] = hand_edits.find_list(tables, setting)
 
     last_start.check_folder(given.dir, tables)
     has_accounts = bool(accounts.list_accounts(tables))
@@ -433,6 +474,32 @@ def _combine(
     return Configuration(given.dir, file, stored, tables, described, record)
 
 
+def _merge_lists(
+    given: argparse.Namespace,
+    file: ConfigFile,
+    saved: Tables,
+    tables: Tables,
+    lists: hand_edits.FlagLists,
+    *,
+    amends: bool,
+) -> hand_edits.FlagLists:
+    """Put back the `saved` entries that the flags' `lists` do not replace. Return the record."""
+    is_lasting = amends or file.generated
+    recorded = {}
+    if is_lasting and _is_last_file(file.path, given.dir):
+        recorded = hand_edits.read_flag_lists(given.dir)
+    if getattr(given, "add", False):
+        saved_lists.check_addition(saved, lists, file.path)
+        record = hand_edits.keep_all_entries(saved, tables, lists, recorded, file.path.parent)
+        return record if is_lasting else {}
+    if not is_lasting:
+        return {}
+    may_ask = amends and getattr(given, "may_ask", False)
+    return hand_edits.keep_added_entries(
+        file.tables, tables, lists, recorded, file.path, may_ask=may_ask
+    )
+
+
 def configure_agent(given: argparse.Namespace, agent: OwnAgent | None) -> Configuration:
     """Like `configure`, for options that a program built without the command line."""
     tables: Tables = {}
@@ -440,7 +507,7 @@ def configure_agent(given: argparse.Namespace, agent: OwnAgent | None) -> Config
         tables["agents"] = {agent_host.AGENT_NAME: agents.describe_agent(agent)}
     file = ConfigFile(given.dir / FILE_NAME, {}, generated=True)
     with_bridge = argparse.Namespace(**(vars(given) | {"bridge": True}))
-    return _combine(with_bridge, file, tables, agent=None, lists={})
+    return _combine(with_bridge, file, tables, agent=None, lists={}, saved={})
 
 
 def add_allowed_hosts(directory: Path, name: str, hosts: Sequence[str]) -> None:

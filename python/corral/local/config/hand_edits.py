@@ -81,13 +81,36 @@ def keep_added_entries(
             )
         if known := [entry for entry in added if entry not in unknown]:
             print_note(f"{setting} keeps {_join(known)}; to remove an entry, edit {path}")
-        if removed := [entry for entry in before if entry not in entries]:
-            print_note(f"{setting} no longer has {_join(removed)}")
-        elif added:
+        if added and all(entry in entries for entry in before):
             # Nothing is removed, so the file's order stays.
             entries = before + [entry for entry in wanted if entry not in before]
         _find_table(new, parents)[key] = entries
     return record
+
+
+def keep_all_entries(
+    old: Tables, new: Tables, lists: FlagLists, recorded: FlagLists, folder: Path
+) -> FlagLists:
+    """Like `keep_added_entries`, but for `--add`: the flags' entries follow all the saved ones."""
+    record: FlagLists = {}
+    for setting, from_flags in lists.items():
+        entries = list(find_list(old, setting))
+        if not entries:
+            record[setting + _UNKNOWN] = []
+        for entry in _respell(from_flags, entries, folder):
+            if entry not in entries:
+                entries.append(entry)
+        *parents, key = setting.split(".")
+        _find_table(new, parents)[key] = entries
+        record[setting] = list(dict.fromkeys([*recorded.get(setting, ()), *from_flags]))
+    return record
+
+
+def find_list(tables: Tables, setting: str) -> list[Any]:
+    """Return the list with this dotted key, or an empty one."""
+    *parents, key = setting.split(".")
+    entries = _find_table(tables, parents).get(key)
+    return entries if isinstance(entries, list) else []
 
 
 def _ask_to_remove(setting: str, entry: object, path: Path) -> bool | None:

@@ -71,7 +71,7 @@ def _list_git_servers(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) 
             elif missing := [str(server) for server in servers if server not in listed]:
                 print_warning(
                     f"an agent can change the remotes of {project}, so {name} does not "
-                    f"get {', '.join(missing)} from them; if that is right, add --allow-host"
+                    f"get {', '.join(missing)} from them; if that is right, use --add --allow-host"
                 )
     return trusted
 

@@ -61,5 +61,5 @@ def _describe_tools(tools: Tools, shown: Sequence[Path]) -> Iterator[str]:
     for source, names in lacking.items():
         yield (
             f"  not shown: {source}, the source of {format_names(names)}; to use that, add the "
-            "folder to sandbox_readable, or pass --sandbox-readable"
+            "folder to sandbox_readable, or pass --add --sandbox-readable"
         )

@@ -24,6 +24,7 @@ class Mode:
 
     owns_process: bool = False
     is_service: bool = False
+    last_lines: tuple[str, ...] = ()  # of the greeting
 
     def choose_greeting(
         self, directory: Path, summary: str, usage: str, steps: Sequence[str] = ()
@@ -38,8 +39,8 @@ class Mode:
         write_private(directory / USAGE_FILE, usage + "\n")
         if self.is_service:
             summary += f"; `{hints.program()} service status` shows how to use it"
-            return "\n".join([summary, *steps])
-        return "\n".join([f"{summary}; Ctrl-C ends it", *steps, usage])
+            return "\n".join([summary, *steps, *self.last_lines])
+        return "\n".join([f"{summary}; Ctrl-C ends it", *steps, usage, *self.last_lines])
 
     @contextmanager
     def record_failure(self, directory: Path) -> Iterator[None]:
