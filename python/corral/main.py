@@ -468,18 +468,21 @@ def _check_host(variables: Mapping[str, str], within_s: float) -> list[Any]:
 
 
 def _check_settings(directories: Sequence[Path], variables: Mapping[str, str]) -> list[Any]:
+    from corral.core.diagnosis.findings import Level
     from corral.local.config.file import check_presets
+    from corral.local.config.missing_keys import check_keyless
     from corral.local.config.mode_warnings import check_services
     from corral.local.config.sandboxes import check_stored
     from corral.overview.lines import Line
 
     findings = check_services(variables)
     for directory in directories:
-        findings += check_presets(directory) + check_stored(directory)
-    return [
-        Line("corral", finding.check, "warn", finding.text, finding.hint, finding.code)
-        for finding in findings
-    ]
+        findings += check_presets(directory) + check_stored(directory) + check_keyless(directory)
+    lines = []
+    for finding in findings:
+        level = "bad" if finding.level is Level.FAULT else "warn"
+        lines.append(Line("corral", finding.check, level, finding.text, finding.hint, finding.code))
+    return lines
 
 
 def _print_table(output: Output, lines: Sequence[Any], *, every: bool) -> int:

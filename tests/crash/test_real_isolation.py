@@ -151,3 +151,22 @@ def test_an_earlier_conversation_goes_on_to_install_a_package_and_push(lab, agen
             assert "refused" not in say(lab, shell, "--answer=yes", fetch)
             assert "p.tgz" in json.dumps(lab._read_log()[-2:])
     assert lab.list_keys(0) == {KEY}
+
+
+@pytest.mark.parametrize("flag", ["--no-sandbox", "--sandbox"])
+def test_opencode_uses_its_keys_provider_or_asks_for_a_model(lab, flag):
+    (lab.home / ".config/opencode/opencode.json").unlink()
+    shell = open_shell(lab)
+    *options, readable = list_options(lab, "ANTHROPIC_API_KEY")
+    options += ["--env=npm_config_offline", "--env=OPENCODE_DISABLE_MODELS_FETCH"]
+    if flag == "--sandbox":
+        options.append(readable)
+    with shell.up(flag, "--preset=opencode", *options):
+        assert say(lab, shell, "SAY{{hello}}") == "reply: hello\n"
+        assert lab.list_keys(0) == {KEY}
+        write(lab.work / "opencode.json", {"model": "anthropic/typo"})
+        refused = shell.run("say", f"--dir={lab.home}/up", "/clear hello", status=1)
+        assert "choose a model" in refused.stdout
+        say(lab, shell, "!model anthropic/claude-opus-5")
+        assert "chosen" in say(lab, shell, "SAY{{chosen}}")
+        assert lab.last_model() == "claude-opus-5"

@@ -37,6 +37,7 @@ from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
 from corral.local.unit_file import UNIT, VARIABLES_FILE
 from corral.runner.protocol.restart_lock import announce_restart
+from corral.runner.vendors.providers import find_key_provider
 
 JOURNAL: Final = "journalctl --user -u corral"
 LINGER_FOLDER: Final = Path("/var/lib/systemd/linger")
@@ -240,6 +241,11 @@ def _keep_saved_values(given: argparse.Namespace) -> None:
 def _collect_variables(configuration: Configuration) -> dict[str, str]:
     """An agent's variable that this shell lacks keeps its value from the last installation."""
     names = configuration.variable_names
+    for name, value in unit_file.read_variables(configuration.directory).items():
+        is_blank = name in os.environ and not os.environ[name].strip()
+        if is_blank and value and name in names and find_key_provider(name):
+            _note(f"{name} is empty in this shell, so it keeps its saved value")
+            del os.environ[name]
     unit_file.recall_variables(configuration.directory, names)
     configuration.check_agents()
     network = proxies.collect_variables(unit_file.read_variables(configuration.directory))

@@ -86,6 +86,12 @@ def find_update(command: Sequence[str], search_path: str, version_min: str) -> s
     return ""
 
 
+def is_published_adapter(program: str, search_path: str) -> bool:
+    """Whether a program is an adapter's npm package itself, and no wrapper around it."""
+    package = _find_package(program, search_path)
+    return package is not None and not package.is_from_nix and _find_adapter(package) is not None
+
+
 def _check_version(package: Package, adapter: Adapter) -> Iterator[Finding]:
     installed = _parse_version(package.version)
     if installed >= _parse_version(adapter.version):

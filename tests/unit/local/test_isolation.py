@@ -114,11 +114,11 @@ def test_a_restart_repeats_only_warnings_and_changes(configure, tmp_path, capsys
     assert "Allowed hosts: a.org" in read_start("--allow-host=a.org")
 
 
-def test_no_line_of_a_start_has_a_control_character(configure, tmp_path, capsys):
+def test_no_line_of_a_start_has_a_control_character(start, tmp_path, capsys, monkeypatch):
     folder = tmp_path / "a\x1b[2J"
     folder.mkdir()
-    configure(f"--dir={folder} --sandbox -- cat").store(save=False)
-    configure(f"--dir={folder}")
+    monkeypatch.setenv("HOME", str(folder))
+    start("--sandbox -- cat")
     assert up.main([f"--config={folder}/missing"])
     lifecycle.run_to_exit_status(folder, Mock(side_effect=KeyboardInterrupt), "")
     printed = capsys.readouterr().err + Mode().choose_greeting(folder, str(folder), str(folder))

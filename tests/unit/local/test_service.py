@@ -357,7 +357,7 @@ def test_what_a_list_flag_removed_comes_last_with_a_command_that_adds_it(served,
     assert "alerts now go to @kim" in alerts
     assert "KEY any more, so its saved value is deleted" in deleted
     assert removed.endswith("bridge.allowed_senders: @me:example.org")
-    assert "removed" not in run(command.partition(": corral ")[2], 1).output
+    assert "removed from" not in run(command.partition(": corral ")[2], 1).output
     assert '["@kim:example.org", "@me:example.org"]' in (served / "corral.toml").read_text()
     run("service install --allow @kim:example.org", 1)
     assert "@me:" not in (served / "corral.toml").read_text()
@@ -366,6 +366,6 @@ def test_what_a_list_flag_removed_comes_last_with_a_command_that_adds_it(served,
 def test_add_takes_only_the_named_variable_from_another_shell(served, tmp_path, monkeypatch):
     before = unit_file.read_variables(served)
     monkeypatch.chdir(tmp_path)
-    run("service install --add --env NEW", 1, NEW="1", KEY="personal", PATH=str(tmp_path))
+    run("service install --add --env NEW", 1, NEW="1", KEY="personal", PATH=f"{tmp_path}:/bin")
     assert unit_file.read_variables(served) == before | {"NEW": "1"}
     assert 'env = ["KEY", "NEW"]' in run("up --check").stdout

@@ -31,7 +31,9 @@ from corral.local.config import (
     hand_edits,
     isolation,
     last_start,
+    missing_keys,
     mode_warnings,
+    model_keys,
     paths,
     sandbox_tools,
     sandboxes,
@@ -210,6 +212,7 @@ class Configuration:
                     replace(agent, directory="/").check()  # `store` creates its folder later
                 else:
                     agent.check()
+                missing_keys.warn_of_recipient(name, agent)
                 sandboxes.warn_of_hidden(name, agent)
                 isolation.announce_limits(name, agent, self.directory, self.briefing)
                 unattended.announce_freedom(name, agent, bridge, self.briefing)
@@ -245,6 +248,7 @@ class Configuration:
         for name, agent in self.description.agents.items():
             if self._needs_work_folder(name):
                 _create_work_folder(Path(agent.directory))
+        missing_keys.record_keyless(self.description.agents, self.directory)
         sandboxes.store_plans(self.description.agents, self.directory)
         if self.file.generated and (own := self.description.agents.get(agent_host.AGENT_NAME)):
             text = own_agent.format_agent(own)
@@ -450,6 +454,8 @@ def _combine(
     hand_edits.keep_spellings(file.tables, tables, file.path.parent)
 
     record = _merge_lists(given, file, saved, tables, lists, amends=amends)
+    if amends:
+        model_keys.keep_only_keys(saved, tables, record, file.path, given.dir)
     if file.generated:  # which remembers its agent's lists
         for setting in lists.keys() - {saved_lists.SENDERS}:
             hand_edits.find_list(stored, setting)[:] = hand_edits.find_list(tables, setting)

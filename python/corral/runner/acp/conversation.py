@@ -590,6 +590,7 @@ class Conversation:
         """Send the prompt and any follow-ups, and return the last stop reason."""
         prompt = self.current
         text = request.order.text
+        await self.session.settings.leave_unchosen_model(self.workplace.directory)
         self._watch_background(request)
         await self.session.commands.wait_for_list(text)
         text = self.session.commands.escape_sentence(text, self.connection.vendor.name)

@@ -18,7 +18,7 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
-from corral.runner.vendors.providers import ISOLATED, PLACEHOLDER
+from corral.runner.vendors.providers import ISOLATED, PLACEHOLDER, select_variables
 from corral.runner.vendors.session_files import (
     SESSION_ID,
     SessionFile,
@@ -59,6 +59,12 @@ _INSUFFICIENT_ARGUMENTS: Final = {
     "WebSearch": (),
     "Write": ("file_path",),
 }
+# The variable that selects each cloud, and a pattern for its credentials.
+_CLOUD_KEYS: Final = {
+    "CLAUDE_CODE_USE_BEDROCK": r"AWS_(\w*(KEY|TOKEN)\w*|PROFILE)",
+    "CLAUDE_CODE_USE_FOUNDRY": "ANTHROPIC_FOUNDRY_API_KEY",
+    "CLAUDE_CODE_USE_VERTEX": "GOOGLE_APPLICATION_CREDENTIALS",
+}
 
 
 class Claude(Vendor):
@@ -89,6 +95,20 @@ class Claude(Vendor):
     handoff_version_min = "0.53.0"
     session_variable = "CLAUDE_CODE_SESSION_ID"
     setup_file = ".claude.json"
+    server_variables = (
+        r"ANTHROPIC_\w*(URL|HEADERS|MODEL|PROJECT_ID|RESOURCE)|CLAUDE_CODE_USE_\w+"
+        "|AWS_REGION|CLOUD_ML_REGION"
+    )
+    key_settings = (
+        HomePath(*_HOME, "settings.json"),
+        HomePath(*_HOME, "settings.local.json"),
+        HomePath(_HOME[0], "", setup_file),
+        HomePath("", "/etc/claude-code", "managed-settings.json"),
+    )
+    key_sign = (
+        "apiKeyHelper|primaryApiKey|"
+        r"CLAUDE_CODE_(USE_|OAUTH|API_KEY)|ANTHROPIC_(?!BASE_URL|\w*MODEL)"
+    )
     login_files = (HomePath(*_HOME, ".credentials.json"),)
     notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
     rules_file = SHARED_RULES
@@ -262,6 +282,12 @@ class Claude(Vendor):
             environment[_MEMORY_SWITCH] = b"0"
         else:
             environment.setdefault(_MEMORY_SWITCH, b"1")
+
+    def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        for switch, pattern in _CLOUD_KEYS.items():
+            if environment.get(switch, "").lower() in ("1", "true"):
+                return select_variables(pattern, environment) or [switch]
+        return super().list_model_keys(environment, folder)
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
         meta = as_object(item.get("_meta"))

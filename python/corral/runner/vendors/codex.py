@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shlex
+import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -28,7 +29,7 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
-from corral.runner.vendors.providers import ISOLATED, PROVIDERS, Endpoint
+from corral.runner.vendors.providers import ISOLATED, PROVIDERS, Endpoint, select_variables
 from corral.runner.vendors.session_files import (
     SESSION_ID,
     SessionFile,
@@ -38,6 +39,7 @@ from corral.runner.vendors.session_files import (
     read_entries,
     read_prompt,
 )
+from corral.runner.vendors.settings_files import read_settings
 from corral.runner.vendors.work_signs import Sign, TurnFailed
 
 NAME: Final = "@agentclientprotocol/codex-acp"
@@ -110,6 +112,13 @@ class Codex(Vendor):
     login_arguments = ("cli", "login", "--device-auth")
     login_step = "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user"
     shared_commands = (SharedCommand("/logout"),)
+    server_variables = "OPENAI_BASE_URL|CODEX_CONFIG|CODEX_HOME|MODEL_PROVIDER"
+    key_settings = (
+        HomePath("", "/etc/codex", "config.toml"),
+        HomePath(*_HOME, "config.toml"),
+        HomePath(*_HOME, ".env"),
+    )
+    key_sign = r"(?i)model_provider|credentials_store|AUTH_REQUEST|(OPENAI|CODEX)_\w*(KEY|TOKEN)"
     login_files = (HomePath(*_HOME, "auth.json"),)
     notes = tuple(
         HomePath(*_HOME, name) for name in ("AGENTS.md", "AGENTS.override.md", "memories")
@@ -319,6 +328,18 @@ class Codex(Vendor):
         if _NOT_FOUND.search(error):
             return "Codex was not found; the operator must install it, or name it in CODEX_PATH"
         return ""
+
+    def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        config: dict[str, Any] = {}
+        for file in self.key_settings:
+            with contextlib.suppress(ValueError):
+                config |= tomllib.loads(read_settings(file.locate_folder(environment) / file.name))
+        config |= parse_object(environment.get("CODEX_CONFIG", ""))
+        chosen = environment.get("MODEL_PROVIDER") or str(config.get("model_provider"))
+        custom = as_object(as_object(config.get("model_providers")).get(chosen))
+        if variable := custom.get("env_key"):
+            return select_variables(re.escape(str(variable)), environment)
+        return super().list_model_keys(environment, folder)
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
         match item.get("_meta"):

@@ -8,7 +8,7 @@ from enum import Enum, IntEnum, auto
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
-from corral.runner.vendors.providers import Endpoint
+from corral.runner.vendors.providers import PROVIDERS, Endpoint, find_key_provider
 from corral.runner.vendors.session_files import SessionFile, Visit
 from corral.runner.vendors.work_signs import Sign
 
@@ -47,6 +47,13 @@ class CommandFacts(NamedTuple):
     reason: str = ""  # in the model's words
     warning: str = ""
     folder: str = ""  # in which it starts
+
+
+class ModelChange(NamedTuple):
+    """The model that a session must change to, or else why a person must choose one."""
+
+    model: str = ""
+    problem: str = ""
 
 
 class SharedCommand(NamedTuple):
@@ -239,6 +246,30 @@ class Vendor:
     def list_resume_arguments(self, session_id: str, environment: Mapping[str, str]) -> list[str]:
         """Return the arguments with which the adapter opens its terminal program."""
         return []
+
+    # The model and its credentials. `folder` is where the agent works.
+
+    server_variables = r"\w+_(BASE_URL|API_BASE)"  # a pattern for those that say where a key goes
+    key_settings: tuple[HomePath, ...] = ()  # also in a project; each could supply a credential
+    key_sign = ""  # a pattern for any such setting or variable; empty if it may need none
+
+    def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        """Return the variables with a credential that its model uses, or may use."""
+        if self.provider:
+            return PROVIDERS[self.provider].list_keys(environment)
+        return [
+            name for name in environment if find_key_provider(name) and environment[name].strip()
+        ]
+
+    def describe_recipient(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        """Return a warning and its next step, if prompts may go to a server that nobody named."""
+        return []
+
+    def review_model(
+        self, current: str, offered: Sequence[str], environment: Mapping[str, str], folder: Path
+    ) -> ModelChange | None:
+        """Check the model of a session in which no sender has chosen one."""
+        return None
 
     # In a sandbox with a closed network.
 

@@ -17,6 +17,7 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
+from corral.runner.vendors.providers import select_variables
 
 NAME: Final = "gemini-cli"
 _HOME: Final = ("GEMINI_CLI_HOME", "")
@@ -37,6 +38,15 @@ class Gemini(Vendor):
     omits_command_input = True
     reports_resets = False
     shared_commands = (SharedCommand("[/$]extensions", reads="|(list|explore|restart)( .*)?"),)
+    server_variables = r"GOOGLE_(\w+_BASE_URL|GENAI_USE_\w+|CLOUD_(PROJECT|LOCATION))"
+    key_settings = (
+        _SETTINGS,
+        HomePath(*_HOME, ".env"),
+        HomePath(*_HOME, ".gemini/.env"),
+        HomePath("", "/etc/gemini-cli", "settings.json"),
+    )
+    # A selected login may be in the system's keychain.
+    key_sign = "selected(Auth)?Type|(GEMINI|GOOGLE)_API_KEY|GOOGLE_(GENAI_USE|GEMINI_BASE_URL)"
     login_files = (HomePath(*_HOME, ".gemini/oauth_creds.json"),)
     notes = (HomePath(*_HOME, ".gemini/*.md"), HomePath(*_HOME, ".gemini/tmp/*/memory"))
     instructions = (".gemini/GEMINI.md", ".gemini/skills", ".agents/skills")
@@ -92,6 +102,12 @@ class Gemini(Vendor):
             tools = tools | {"allowed": [*as_list(tools.get("allowed")), tool]}
         after = before | {"privacy": privacy, "tools": tools}
         return "" if after == before else json.dumps(after, indent=2)
+
+    def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        if environment.get("GOOGLE_GENAI_USE_VERTEXAI") == "true":
+            return select_variables("GOOGLE_(API_KEY|APPLICATION_CREDENTIALS)", environment)
+        keys = select_variables("GEMINI_API_KEY", environment)
+        return keys or select_variables("GOOGLE_API_KEY", environment)
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
         if str(item.get("title")).startswith(_PLAN_REQUEST):

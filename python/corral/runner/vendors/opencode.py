@@ -3,14 +3,32 @@
 import json
 import re
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from corral.core.shapes import as_list, as_object, list_diffs, parse_object
-from corral.runner.vendors.default import HomePath, Vendor
-from corral.runner.vendors.providers import BEARER, PROVIDERS, Endpoint
+from corral.runner.vendors.default import HomePath, ModelChange, Vendor
+from corral.runner.vendors.opencode_models import (
+    CONFIG,
+    FILE_NAMES,
+    VARIABLE,
+    choose_model,
+    expand_variables,
+    find_configured_model,
+    read_configs,
+)
+from corral.runner.vendors.providers import BEARER, PROVIDERS, Endpoint, select_variables
+from corral.runner.vendors.settings_files import read_settings
 
-_CONFIG: Final = "OPENCODE_CONFIG_CONTENT"
-_VARIABLE: Final = re.compile(r"\{env:(\w+)\}")
+_OWN: Final = "opencode/"  # begins the models at opencode.ai
+# Patterns for the keys that are not named after their provider.
+_KEYS: Final = {
+    "amazon": r"AWS_\w*(KEY|TOKEN)\w*",
+    "google": "GEMINI_API_KEY|GOOGLE_APPLICATION_CREDENTIALS",
+    "huggingface": "HF_TOKEN",
+    "vercel": "AI_GATEWAY_API_KEY",
+    "zai": "ZHIPU_API_KEY",
+}
 
 
 class Opencode(Vendor):
@@ -26,7 +44,8 @@ class Opencode(Vendor):
     session_store = HomePath("XDG_DATA_HOME", ".local/share", "opencode")
     notes = (HomePath("XDG_CONFIG_HOME", ".config", "opencode/AGENTS.md"),)
     instructions = (".config/opencode/AGENTS.md", ".config/opencode/skills", ".agents/skills")
-    project_files = ("opencode.json", "opencode.jsonc")
+    project_files = FILE_NAMES
+    server_variables = r"\w+_BASE_URL|OPENCODE_CONFIG\w*|AWS_REGION|AZURE_RESOURCE_NAME"
     # It would install its plugin library there at each start.
     isolated_files: ClassVar = {".config/opencode/.npmrc": b"offline=true\n"}
 
@@ -39,18 +58,72 @@ class Opencode(Vendor):
         is_bash = tool_call.get("kind") == "execute"  # an MCP tool's kind is `other`
         return ("description",) if self.name.lower() == self.program and is_bash else ()
 
+    def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        provider = find_configured_model(environment, folder).partition("/")[0]
+        named = []
+        for config in read_configs(environment, folder):
+            for name, entry in as_object(config.get("provider")).items():
+                if provider in ("", name):
+                    named += VARIABLE.findall(json.dumps(entry))
+        keys = select_variables("|".join(named), environment)
+        if not provider:
+            return keys + super().list_model_keys(environment, folder)
+        company = provider.partition("-")[0]
+        prefix = re.escape(company.upper().removesuffix("AI"))
+        pattern = rf"{prefix}(AI)?_(\w*KEY|TOKEN)|{_KEYS.get(company, '')}"
+        return keys or select_variables(pattern, environment)
+
+    def describe_recipient(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        configs = read_configs(environment, folder)
+        has_server = any("baseURL" in str(config.get("provider")) for config in configs)
+        has_model = bool(find_configured_model(environment, folder))
+        if has_server or has_model or self._read_logins(environment):
+            return []
+        if self.list_model_keys(environment, folder):
+            return []
+        problem = (
+            "without a provider's key, conversations go to a free model at opencode.ai, "
+            "whose operator may train on them"
+        )
+        return [problem, 'pass a key with --add --env NAME, or set "model" in opencode.json']
+
+    def review_model(
+        self, current: str, offered: Sequence[str], environment: Mapping[str, str], folder: Path
+    ) -> ModelChange | None:
+        """Whatever keys it has, it falls back to opencode.ai without a usable configured model."""
+        if not current.startswith(_OWN):
+            return None
+        configured = find_configured_model(environment, folder)
+        if configured.startswith(_OWN):
+            return None
+        if configured in offered:  # the session is older than that setting
+            return ModelChange(configured)
+        if configured:
+            return ModelChange(
+                problem="the model in opencode's settings is unknown or lacks its key"
+            )
+        if environment.get("OPENCODE_API_KEY") or "opencode" in self._read_logins(environment):
+            return None
+        others = [model for model in offered if not model.startswith(_OWN)]
+        is_announced = bool(self.describe_recipient(environment, folder))
+        if others or not is_announced:
+            return ModelChange(choose_model(others), 'opencode.json names no "model"')
+        return None
+
+    def _read_logins(self, environment: Mapping[str, str]) -> dict[str, Any]:
+        (file,) = self.login_files
+        return parse_object(read_settings(file.locate_folder(environment) / file.name))
+
     def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
         endpoints = []
         known = {provider.opencode_name: provider for provider in PROVIDERS.values()}
-        config = parse_object(environment.get(_CONFIG, ""))
+        config = parse_object(environment.get(CONFIG, ""))
         for name, entry in as_object(config.get("provider")).items():
             options = as_object(as_object(entry).get("options"))
-            url = _VARIABLE.sub(
-                lambda match: environment.get(match[1], ""), str(options.get("baseURL", ""))
-            )
+            url = expand_variables(str(options.get("baseURL", "")), environment)
             package = str(as_object(entry).get("npm", name)).removeprefix("@ai-sdk/")
             header = next(iter(known[package].headers.values())) if package in known else BEARER
-            keys = _VARIABLE.findall(str(options.get("apiKey")))
+            keys = VARIABLE.findall(str(options.get("apiKey")))
             if not keys and name in known:
                 keys = known[name].list_keys(environment)
             if url:
@@ -59,10 +132,13 @@ class Opencode(Vendor):
 
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
         environment.setdefault("OPENCODE_DISABLE_MODELS_FETCH", "1")
-        config = parse_object(environment.get(_CONFIG, ""))
-        if not config and environment.get(_CONFIG, "{}").strip() != "{}":  # it may have comments
+        config = parse_object(environment.get(CONFIG, ""))
+        if not config and environment.get(CONFIG, "{}").strip() != "{}":  # it may have comments
             return []
         entries = as_object(config.get("provider"))
+        wants_own = "OPENCODE_API_KEY" in environment or str(config.get("model")).startswith(_OWN)
+        if entries and not wants_own:  # so that it chooses among the operator's providers
+            config.setdefault("disabled_providers", ["opencode"])
         for provider in PROVIDERS.values():
             keys = provider.list_keys(environment)
             if keys and provider.url_variable in environment:
@@ -73,9 +149,7 @@ class Opencode(Vendor):
                 options |= as_object(entry.get("options"))
                 entries[provider.opencode_name] = entry | {"options": options}
         if entries:
-            if "OPENCODE_API_KEY" not in environment:  # its own provider would be the default
-                config.setdefault("disabled_providers", ["opencode"])
-            environment[_CONFIG] = json.dumps(config | {"provider": entries})
+            environment[CONFIG] = json.dumps(config | {"provider": entries})
         return []
 
     def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:

@@ -1,6 +1,7 @@
 """The model providers whose keys a proxy can add. The NixOS modules read the same table."""
 
 import json
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -45,3 +46,24 @@ PROVIDERS: Final = {
     )
     for name, entry in json.loads(Path(__file__).with_suffix(".json").read_bytes()).items()
 }
+# The keys of other well-known providers, for which there is no proxy.
+_OTHER_KEY: Final = re.compile(
+    "(AZURE|AZURE_OPENAI|CEREBRAS|COHERE|DASHSCOPE|DEEPINFRA|DEEPSEEK|FIREWORKS|GOOGLE|GROQ|LITELLM"
+    "|LLM|MINIMAX|MISTRAL|MOONSHOT|NVIDIA|OLLAMA|OPENCODE|OPENROUTER|TOGETHER|XAI|ZHIPU)_API_KEY"
+)
+
+
+def find_key_provider(variable: str) -> str:
+    """Return the provider whose key a variable is known to hold, or nothing."""
+    for name, provider in PROVIDERS.items():
+        if variable in provider.headers:
+            return name
+    match = _OTHER_KEY.fullmatch(variable)
+    return match[1].lower() if match else ""
+
+
+def select_variables(pattern: str, environment: Mapping[str, str]) -> list[str]:
+    """Return the matching names that have a value."""
+    return [
+        name for name in environment if re.fullmatch(pattern, name) and environment[name].strip()
+    ]

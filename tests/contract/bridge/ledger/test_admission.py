@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ from corral.bridge.incoming import (
     Refusal,
     Replay,
 )
+from corral.bridge.ledger import audit
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target, connection
 from corral.local.servers.wait import until_async
@@ -129,7 +131,10 @@ async def test_a_retry_may_add_events_but_not_change_or_drop_any(admission, sql)
     assert await rows(sql) == [(name, "pending", None) for name in ("$a", "$b", "$c")]
 
 
-async def test_with_epochs_the_events_decide(target: Target, sql: Any) -> None:
+async def test_with_epochs_the_events_decide(
+    target: Target, sql: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(audit, "_log", log := Mock())
     admission = LedgerAdmission(target, SMALL, epochs=True)
     await admission.admit(incoming("1", mention("a")))
     again = await admission.admit(incoming("1", mention("a"), mention("b")))
@@ -140,6 +145,7 @@ async def test_with_epochs_the_events_decide(target: Target, sql: Any) -> None:
     assert [row[0] for row in await rows(sql)] == ["$a", "$b"]
     assert await sql.fetchval("SELECT answer FROM bridge_transaction_conflicts") == "epoch"
     await admission.close()
+    log.info.assert_any_call("transaction conflict", txn_id="1", answer="epoch")
 
 
 async def test_a_redaction_between_retries_is_handled_as_such(

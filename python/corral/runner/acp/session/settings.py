@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 from corral.core.crashpoints import crashpoint
@@ -128,6 +129,21 @@ class SessionSettings:
             return f"{problem} Choose another with `!model`."
         name = escape(names.get(default, default))
         return f"{problem} It uses its default model, **{name}**; `!model` lists the others."
+
+    async def leave_unchosen_model(self, folder: Path) -> None:
+        """Keep a prompt from a provider that nobody chose."""
+        selector = self.selectors[MODEL]
+        if self._choices.get(MODEL) == selector.current:
+            return
+        offered = [choice.value for choice in selector.choices]
+        vendor = self._get_vendor()
+        change = vendor.review_model(selector.current, offered, self._plan.environment, folder)
+        if change is None:
+            return
+        if not change.model:
+            cause = f"{change.problem}; choose a model with `!model`, and send the request again"
+            raise AgentError(RunOutcome.START_FAILED, cause)
+        await self._select(MODEL, change.model)
 
     async def enforce_mode(self) -> None:
         """Leave a mode that the agent has entered by itself, if it is not permitted.

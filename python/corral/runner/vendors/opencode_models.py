@@ -1,0 +1,68 @@
+"""The model that opencode's settings name, and a substitute for the one that it falls back to."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from corral.runner.vendors.default import HomePath
+from corral.runner.vendors.settings_files import parse_jsonc, read_settings
+
+CONFIG: Final = "OPENCODE_CONFIG_CONTENT"
+VARIABLE: Final = re.compile(r"\{env:(\w+)\}")
+FILE_NAMES: Final = ("opencode.json", "opencode.jsonc")
+_GLOBAL: Final = HomePath("XDG_CONFIG_HOME", ".config", "opencode")
+# Each provider's general models, with their versions. The first in its list may only draw images.
+_GENERAL_MODELS: Final = (
+    r"anthropic/claude-sonnet-(\d\d?)(?:-(\d\d?))?",
+    r"openai/gpt-(\d\d?)(?:\.(\d\d?))?",
+    r"google/gemini-(\d\d?)(?:\.(\d\d?))?-pro(?:-preview)?",
+)
+
+
+def read_configs(environment: Mapping[str, str], folder: Path) -> list[dict[str, Any]]:
+    """Return its settings for work in a folder. Later ones override earlier ones."""
+    texts = [read_settings(path) for path in _list_files(environment, folder)]
+    texts.append(environment.get(CONFIG, ""))
+    texts += [read_settings(Path("/etc/opencode", name)) for name in FILE_NAMES]
+    return [parse_jsonc(text) for text in texts if text]
+
+
+def find_configured_model(environment: Mapping[str, str], folder: Path) -> str:
+    for config in reversed(read_configs(environment, folder)):
+        if model := config.get("model"):
+            return expand_variables(str(model), environment)
+    return ""
+
+
+def expand_variables(text: str, environment: Mapping[str, str]) -> str:
+    return VARIABLE.sub(lambda match: environment.get(match[1], ""), text)
+
+
+def choose_model(offered: Sequence[str]) -> str:
+    """Return the only model, or a well-known provider's newest general one, or nothing."""
+    if len(offered) == 1:
+        return offered[0]
+    for pattern in _GENERAL_MODELS:
+        versions = {}
+        for model in offered:
+            if match := re.fullmatch(pattern, model):
+                versions[int(match[1]), int(match[2] or 0)] = model
+        if versions:
+            return versions[max(versions)]
+    return ""
+
+
+def _list_files(environment: Mapping[str, str], folder: Path) -> Iterator[Path]:
+    for name in ("config.json", *FILE_NAMES):
+        yield _GLOBAL.locate_folder(environment) / _GLOBAL.name / name
+    if custom := environment.get("OPENCODE_CONFIG"):
+        yield folder / custom
+    parents = [*reversed(folder.parents), folder]
+    folders = [*parents, *(parent / ".opencode" for parent in parents)]
+    folders.append(HomePath("", ".opencode", "").locate_folder(environment))
+    if custom := environment.get("OPENCODE_CONFIG_DIR"):
+        folders.append(folder / custom)
+    for place in folders:
+        for name in FILE_NAMES:
+            yield place / name
