@@ -121,6 +121,7 @@ def restart(*, now: bool = False) -> int:
     if not os.access(directory / VARIABLES_FILE, os.F_OK):
         raise UsageError(f"{directory / VARIABLES_FILE} is missing", hint=hint)
     state = _read_state()
+    _adopt_variables(directory, proxies.VARIABLES)  # a sandbox's plan depends on them
     argv = ["--dir", str(directory)]
     given = up_options.parse(argv, check_agents=False, command_name="service restart")
     configuration: Configuration = given.configuration
