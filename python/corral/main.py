@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 import click
 
@@ -480,7 +480,7 @@ def _check_settings(directories: Sequence[Path], variables: Mapping[str, str]) -
         findings += check_presets(directory) + check_stored(directory) + check_keyless(directory)
     lines = []
     for finding in findings:
-        level = "bad" if finding.level is Level.FAULT else "warn"
+        level: Literal["bad", "warn"] = "bad" if finding.level is Level.FAULT else "warn"
         lines.append(Line("corral", finding.check, level, finding.text, finding.hint, finding.code))
     return lines
 

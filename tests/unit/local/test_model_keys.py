@@ -54,7 +54,7 @@ def test_the_only_key_stays_until_its_model_has_another(home, program, old, new,
     write(home / ".codex/config.toml", CODEX)
     write(Path("opencode.json"), {"model": "openrouter/a/b"})
     install(f"{old} REVOKED", program)
-    assert ("has no other key; to remove" in install(new)) == stays
+    assert ("no other key; to remove" in install(new)) == stays
     install("")
     saved = list_saved()
     assert "REVOKED" not in saved

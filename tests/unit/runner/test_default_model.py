@@ -43,7 +43,8 @@ async def test_the_settings_or_the_key_decide(open_session, tmp_path, others, co
 
 
 @pytest.mark.parametrize(
-    ("others", "config"), [(["openrouter/a", "openrouter/b"], ""), ([], '{"model": "a/typo"}')]
+    ("others", "config"),
+    [(["openrouter/a", "openrouter/b"], ""), ([], '{"model": "opencode/paid"}')],
 )
 async def test_otherwise_a_person_chooses(open_session, tmp_path, others, config):
     settings = open_session(others, config)

@@ -51,7 +51,7 @@ def keep_only_keys(
             table[key] = [*entries, *table.get(key, ())]
             record[setting] = [*entries, *record.get(setting, ())]
             print_note(
-                f"{setting} keeps {', '.join(entries)}, because its model has no other key; "
+                f"{setting} keeps {', '.join(entries)}, because its model may have no other key; "
                 f"to remove an entry, edit {path}"
             )
 
@@ -77,7 +77,7 @@ def _list_lost(
     if after.is_chat:
         keys = select_variables("OPENAI_API_KEY", old)
         remaining = select_variables("OPENAI_API_KEY", new)
-    elif not vendor.keyword:  # an unknown program may need another provider's key for a tool
+    elif not vendor.provider:  # it can use any provider, and another one's key may be for a tool
         providers = {find_key_provider(key) for key in keys}
         remaining = [key for key in remaining if find_key_provider(key) in providers]
     if remaining or not keys:

@@ -94,7 +94,7 @@ class Opencode(Vendor):
         if not current.startswith(_OWN):
             return None
         configured = find_configured_model(environment, folder)
-        if configured.startswith(_OWN):
+        if configured == current:
             return None
         if configured in offered:  # the session is older than that setting
             return ModelChange(configured)

@@ -35,7 +35,7 @@ class Endpoint(NamedTuple):
     header: str = BEARER
 
 
-PROVIDERS: Final = {
+PROVIDERS: Final[dict[str, Provider]] = {
     name: Provider(
         url=entry["url"],
         url_variable=entry["baseUrlVariable"],
@@ -58,8 +58,7 @@ def find_key_provider(variable: str) -> str:
     for name, provider in PROVIDERS.items():
         if variable in provider.headers:
             return name
-    match = _OTHER_KEY.fullmatch(variable)
-    return match[1].lower() if match else ""
+    return variable.removesuffix("_API_KEY").lower() if _OTHER_KEY.fullmatch(variable) else ""
 
 
 def select_variables(pattern: str, environment: Mapping[str, str]) -> list[str]:
