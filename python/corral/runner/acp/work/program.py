@@ -2,7 +2,7 @@
 
 import contextlib
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from corral.runner.supervision import processes
 from corral.runner.supervision.processes import Process
@@ -52,4 +52,12 @@ class Program:
         arguments = {one: processes.read_arguments(one.pid) for one in candidates}
         found = [one for one in candidates if self._argument and self._argument in arguments[one]]
         named = [one for one in found if self._session_id in " ".join(arguments[one])]
-        return named or found
+        return _drop_forks(named or found, arguments)
+
+
+def _drop_forks(found: list[Process], arguments: Mapping[Process, list[str]]) -> list[Process]:
+    """Until it executes a command, a fork has the command line of its older original."""
+    originals: dict[tuple[str, ...], Process] = {}
+    for process in sorted(found, key=lambda one: (one.start_ticks, one.pid)):
+        originals.setdefault(tuple(arguments[process]), process)
+    return list(originals.values())
