@@ -17,6 +17,7 @@ from corral.local import hints, lookup, terminal
 from corral.local.desk import dialogue, relay, runners
 from corral.local.desk.runners import Runner
 from corral.local.desk.screen_filter import ScreenFilter
+from corral.runner.sandbox.temporary import keep_on_disk
 from corral.runner.vendors.registry import find_vendor
 
 POLL_S: Final = 0.25
@@ -116,7 +117,10 @@ def run_terminal(launch: dict[str, Any]) -> int:
     print(f"Opening it in {where}. The chat waits until you exit.", file=sys.stderr)
     filter_output = ScreenFilter().feed if is_sandboxed else bytes
     environment = launch["environment"] | variables
-    return relay.run_program(command, environment, launch["directory"], filter_output)
+    with contextlib.ExitStack() as stack:
+        if root := launch.get("temporary_root"):
+            command = stack.enter_context(keep_on_disk(Path(root), command))
+        return relay.run_program(command, environment, launch["directory"], filter_output)
 
 
 def resume_conversation(argv: Sequence[str]) -> int:

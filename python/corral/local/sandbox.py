@@ -24,6 +24,7 @@ from corral.local.stack.own_agent import INHERITED
 from corral.runner.network.plan import LOGIN_SUFFIX, REFUSALS_SUFFIX, Egress
 from corral.runner.network.refusals import take_refusals
 from corral.runner.sandbox.confinement import COMMON_FOLDER, Grant, Sandbox, SandboxPlan
+from corral.runner.sandbox.temporary import keep_on_disk
 from corral.runner.supervision.processes import die_with_parent
 from corral.runner.vendors.registry import VENDORS
 
@@ -78,15 +79,13 @@ def execute_inside(
     if network := plan.network:
         log = network.records.with_suffix(f"{REFUSALS_SUFFIX}-{os.getpid()}")
         egress = Egress(refused=log, uses_keys=False, logs_in=logs_in)
-        status = _run_command(*sandbox.isolate(prefix, command, variables, egress))
+        status = _run_command(sandbox, *sandbox.isolate(prefix, command, variables, egress))
         if logs_in and status == 0:
             write_private(network.records.with_suffix(LOGIN_SUFFIX), "")
         with contextlib.suppress(KeyboardInterrupt):
             offer_hosts(plan, network, take_refusals(log))
         _finish(plan, status, common)
-    if common:
-        _finish(plan, _run_command([*prefix, *command], variables), common)
-    os.execve(prefix[0], [*prefix, *command], variables)
+    _finish(plan, _run_command(sandbox, [*prefix, *command], variables), common)
 
 
 def _find_common_folder(plan: SandboxPlan) -> Path | None:
@@ -103,11 +102,17 @@ def _finish(plan: SandboxPlan, status: int, common: Path | None) -> NoReturn:
     sys.exit(status)
 
 
-def _run_command(command: Sequence[str], variables: Mapping[str, str]) -> int:
+def _run_command(sandbox: Sandbox, command: Sequence[str], variables: Mapping[str, str]) -> int:
     """Return the exit status, as a shell reports it."""
     status = INTERRUPTED
-    with contextlib.suppress(KeyboardInterrupt):
-        status = subprocess.call(command, env=variables, preexec_fn=die_with_parent)
+    is_isolated = sandbox.plan.network is not None
+    with (
+        keep_on_disk(sandbox.temporary_root, command) as words,
+        contextlib.suppress(KeyboardInterrupt),
+    ):
+        status = subprocess.call(
+            words, env=variables, close_fds=is_isolated, preexec_fn=die_with_parent
+        )
     return status if status >= 0 else 128 - status
 
 

@@ -210,6 +210,7 @@ class RunTable:
             return
         entry.record = went
         crashpoint(GO_RECORDED)
+        self._starter.watch_disk()
         entry.run.go()
         crashpoint(GO_WRITTEN)
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core import logs
+from corral.core.diagnosis.findings import Finding
 from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
 from corral.core.system import sockets
@@ -91,6 +92,7 @@ class _Runner:
         self._failed = False
         self._reaping = False
         self._reported: Report | None = None
+        self._list_disk_faults: Callable[[], list[Finding]] = list
 
     async def serve(self) -> int:
         loop = asyncio.get_running_loop()
@@ -111,6 +113,7 @@ class _Runner:
             options.channels,
             options.inheritance,
         )
+        self._list_disk_faults = starter.list_disk_faults
         server = self._create_server(boot)
         runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
@@ -212,7 +215,8 @@ class _Runner:
         search_path = storable(options.inheritance.variables.get("PATH", ""))
         outdated = find_outdated(options.plans.values(), options.inheritance)
         warnings = [*outdated, *find_restrictions(options.plans.values())][:FAULTS_MAX]
-        report = Report(search_path=search_path, faults=faults, warnings=warnings)
+        all_faults = [*faults, *self._list_disk_faults()]
+        report = Report(search_path=search_path, faults=all_faults, warnings=warnings)
         if report == self._reported:
             return
         with contextlib.suppress(OSError):  # on a full disk, the next check tries again

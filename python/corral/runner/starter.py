@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from corral.core import logs
 from corral.core.chat.commands import DIFF, HANDOFF, TAKEBACK
+from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
 from corral.core.wire import attachments
@@ -25,6 +26,7 @@ from corral.runner.protocol.messages import (
     PrepareRequest,
     Progress,
     RunnerEvent,
+    RunPhase,
 )
 from corral.runner.protocol.plan import (
     AcpPlan,
@@ -56,6 +58,8 @@ if TYPE_CHECKING:
     from corral.core.control_socket import Handler
     from corral.runner.acp.pool import Pool
     from corral.runner.acp.retention import Retention
+    from corral.runner.disk.watch import DiskWatch
+    from corral.runner.disk.writers import Work
     from corral.runner.handoff.desk import Desk
     from corral.runner.homes.registry import Homes
     from corral.runner.runs.acp_run import AcpRun
@@ -126,6 +130,11 @@ class Starter:
         self._homes: Homes | None = None
         self._open_homes()
         self._pools = self._create_pools()
+        self._acp_runs: WeakSet[AcpRun] = WeakSet()
+        self._programs: WeakSet[ExecRun] = WeakSet()
+        self._disk_watch: DiskWatch | None = None
+        for pool in self._pools.values():
+            pool.on_background_work = self.watch_disk
         self._desks: dict[str, Desk] = {}  # by source
         self._listing: asyncio.Task[None] | None = None
         self._secrets: dict[str, Secrets] = {}  # by source
@@ -183,6 +192,27 @@ class Starter:
         for owner in owners:
             pids.update(owner.leaders)
         return pids
+
+    def watch_disk(self) -> None:
+        """Watch the free space until no agent works any more."""
+        if self._channels is None or not (self._pools or self._programs):
+            return
+        if self._disk_watch is None:
+            from corral.runner.disk.watch import DiskWatch
+
+            self._disk_watch = DiskWatch(self._channels, self._list_work)
+        self._disk_watch.wake()
+
+    def list_disk_faults(self) -> list[Finding]:
+        return self._disk_watch.list_faults() if self._disk_watch else []
+
+    def _list_work(self) -> "list[Work]":
+        works: list[Work] = [run for run in self._programs if run.phase is RunPhase.RUNNING]
+        for pool in self._pools.values():
+            from corral.runner.runs.writing_work import list_work
+
+            works += list_work(pool, self._acp_runs)
+        return works
 
     def open_desk(self, source: str) -> "dict[str, Handler]":
         """Allow hand-offs for an ACP source, and return the handlers for the owner's commands."""
@@ -242,6 +272,8 @@ class Starter:
 
     async def close(self) -> None:
         """Stop the warm ACP agents, and any inspection of their clones."""
+        if self._disk_watch is not None:
+            self._disk_watch.close()
         for sweeper in self._sweepers:
             sweeper.cancel()
         if self._listing is not None:
@@ -433,7 +465,9 @@ class Starter:
             self._reload_variables()
         pool = self._pool_for(request)
         self._store.save(record)
-        return AcpRun(pool, request, on_over, on_progress), record
+        run = AcpRun(pool, request, on_over, on_progress)
+        self._acp_runs.add(run)
+        return run, record
 
     def _reload_variables(self) -> None:
         try:
@@ -505,6 +539,7 @@ class Starter:
             list_processes=containment.list_processes,
         )
         self._exec_runs[request.session] = run
+        self._programs.add(run)
         return run, record
 
     def _collect_secrets(self, source: str, plan: ExecPlan) -> Secrets:

@@ -36,7 +36,7 @@ def start(tmp_path, monkeypatch):
 
 
 def run(plan, command):
-    with patch("os.execve") as execute:
+    with patch.object(sandbox, "_run_command") as execute, pytest.raises(SystemExit):
         sandbox.execute_inside(plan, ["sh", "-c", command] if isinstance(command, str) else command)
     _, argv, variables = execute.call_args.args
     return subprocess.run(

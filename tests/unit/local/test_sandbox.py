@@ -104,10 +104,10 @@ def test_the_runner_gets_the_plan_and_no_control_socket(configure, tmp_path_fact
 def test_a_login_runs_inside_and_gets_no_other_variables(configure, tmp_path, monkeypatch):
     monkeypatch.setenv("KEY", "private")
     plan = configure("--sandbox -- cat").description.agents["scout"].sandbox_plan
-    with patch("os.execve") as execute:
+    with patch.object(sandbox, "_run_command") as execute, pytest.raises(SystemExit):
         sandbox.execute_inside(plan, ["cat"])
-    program, _, variables = execute.call_args.args
-    assert program.endswith("/bwrap")
+    _, argv, variables = execute.call_args.args
+    assert argv[0].endswith("/bwrap")
     assert (variables["HOME"], variables.get("KEY")) == (f"{tmp_path}/up/homes/scout", None)
 
 

@@ -75,7 +75,7 @@ def start(home, line, save=False):
 
 
 def run_inside(home, *command):
-    with patch("os.execve") as execute:
+    with patch.object(sandbox, "_run_command") as execute, pytest.raises(SystemExit):
         sandbox.execute_inside(sandbox.read_plan(home / "up", None), command)
     _, argv, variables = execute.call_args.args
     return subprocess.run(argv, env=variables, capture_output=True, text=True, check=False)

@@ -27,7 +27,7 @@ CODES: Final[Mapping[Kind, str]] = {
     AT_ONCE: """
         agent_failing budget_exhausted disk_nearly_full jobs_unresolved requests_held
         database_outage bridge_outage late_output_skipped stream_anomaly identity_changed
-        prerequisite_missing schedule_paused schedule_room webhook_refused
+        prerequisite_missing schedule_paused schedule_room webhook_refused disk_filler_stopped
         account_deactivated account_locked device_in_use homeserver_over_limit password_unsupported
         password_wrong terms_not_accepted token_expired token_of_other_user token_unknown
         login_refused token_without_device

@@ -201,7 +201,7 @@ _WORDS: Final[Mapping[str, str]] = {
     "output_invalid": "its program ended with output that could not be used",
     "reply_too_large": "its reply exceeded reply_max_bytes; the sender was notified",
     "reply_blank": "the agent finished without a reply; the sender was notified",
-    "limit_exceeded": "the agent exceeded its memory or task limit; the sender was notified",
+    "limit_exceeded": "the agent exceeded a memory, task or disk limit; the sender was notified",
     "agent_error": "the agent reported an error; the sender was notified",
     "not_steered": "no running turn could take it, so nothing ran",
     "approval_expired": "it answered a permission request that was closed, so nothing ran",

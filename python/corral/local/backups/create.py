@@ -14,10 +14,11 @@ from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, Lo
 from corral.local.config import agents, description, file, last_start, toml_text
 from corral.local.config.paths import list_paths, locate_files
 from corral.local.config.toml_text import Tables
-from corral.local.stack import lifecycle
+from corral.local.stack import lifecycle, location
 from corral.local.stack.account_status import SOCKET_FILE
 from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
 from corral.programs import NETWORK_FILE
+from corral.runner.sandbox import temporary
 
 # Each start creates these again, or another part of the backup has them.
 TRANSIENT: Final = (
@@ -37,6 +38,7 @@ TRANSIENT: Final = (
     SOCKET_FILE,
     FAILURE_FILE,
     "lost+found",
+    f"{location.HOMES_FOLDER}/*{temporary.SUFFIX}",
 )
 TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")
 

@@ -79,6 +79,7 @@ class Pool:
         self._closing: set[Conversation] = set()
         self._tasks: set[asyncio.Task[object]] = set()
         self.is_in_terminal: Callable[[Path], bool] = lambda _: False
+        self.on_background_work: Callable[[], None] = lambda: None
         self._starts = StartQueue()
         self._scope = f"{agent}.{source}"
         self._activity = activity or Activity()
@@ -222,7 +223,10 @@ class Pool:
     def _end_deferred(self, conversation: Conversation) -> None:
         deferred = [item for item in conversation.account.items if item.is_stop_deferred]
         if deferred and conversation.stopper.choose_method(deferred) is not Method.IN_PLACE:
-            self._start_task(self.end_work(conversation, deferred))
+            self.start_ending(conversation, deferred)
+
+    def start_ending(self, conversation: Conversation, chosen: list[Item]) -> None:
+        self._start_task(self.end_work(conversation, chosen))
 
     async def end_work(self, conversation: Conversation, chosen: list[Item]) -> dict[Item, Fate]:
         """End some of a conversation's background work, and spare the rest."""
@@ -480,6 +484,8 @@ class Pool:
         if conversation.question is None and conversation.has_late_output:
             self._ask_late(conversation)
         conversation.report_activity()
+        if conversation.has_background_work:
+            self.on_background_work()
         if timer := self._unclaimed.get(conversation):
             timer.cancel()
         plan = self.plan

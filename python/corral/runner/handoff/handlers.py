@@ -183,6 +183,7 @@ class DeskHandlers:
             "environment": environment,
             "directory": str(workplace.directory),
             "is_sandboxed": sandbox is not None,
+            "temporary_root": str(sandbox.temporary_root) if sandbox else "",
         }
 
     def _read_recent_chats(self) -> list[ChatRecord]:

@@ -111,6 +111,10 @@ class AcpRun(BaseRun):
         """Whether the turn is meant for a question, and is no prompt."""
         return self._is_answer
 
+    @property
+    def conversation(self) -> Conversation | None:
+        return self._conversation
+
     def replace_prompt(self, prompt: bytes) -> None:
         """Call before `go`."""
         self._request = replace(self._request, prompt=prompt)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 
 from corral.runner.protocol.messages import RunIdentity, RunOutcome, RunPhase, RunResult
 from corral.runner.replies.outcome import Cause
@@ -19,6 +20,7 @@ class BaseRun:
         self._on_over = on_over
         self._cause: Cause | None = None
         self._note = ""
+        self._is_at_limit = False
 
     @property
     def ending(self) -> bool:
@@ -34,7 +36,18 @@ class BaseRun:
         """Do the work that precedes `go`. `on_ready` is called if the run should then go."""
         on_ready()
 
+    def end(self, cause: Cause, note: str) -> None:
+        raise NotImplementedError
+
+    def end_at_limit(self, reason: str) -> None:
+        """End the run as a cancel does, so that no retry follows, and tell its sender why."""
+        if not self.ending:
+            self._is_at_limit = True
+            self.end(Cause.KILL, reason)
+
     def _finish(self, result: RunResult | None) -> None:
+        if self._is_at_limit and result is not None and result.outcome == RunOutcome.KILLED:
+            result = replace(result, outcome=RunOutcome.LIMIT_EXCEEDED)
         self.result = result
         self.phase = RunPhase.FINISHED
         self._on_over()

@@ -38,7 +38,8 @@ from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.base_run import BaseRun
 from corral.runner.storage.directories import OutputTooLargeError, TurnFiles
 from corral.runner.supervision import spawn, termination
-from corral.runner.supervision.containment import Containment
+from corral.runner.supervision.containment import Containment, kill_all
+from corral.runner.supervision.processes import Process
 from corral.runner.supervision.spawn import Child
 from corral.runner.tasks import report_errors
 
@@ -114,6 +115,16 @@ class ExecRun(BaseRun):
             self._terminating = report_errors(self._loop.create_task(self._terminate()))
         else:
             self._containment.kill()
+
+    def list_processes(self) -> list[Process]:
+        """Raises `OSError`."""
+        return [] if self.phase is RunPhase.FINISHED else self._list_processes()
+
+    def stop(self, reason: str) -> None:
+        """End the run at a limit, without a grace period."""
+        if self.phase is RunPhase.RUNNING:
+            self.end_at_limit(reason)
+            kill_all(self._containment)
 
     async def _terminate(self) -> None:
         with contextlib.suppress(OSError):  # without a list of processes, only the kill is left

@@ -16,7 +16,7 @@ from typing import ClassVar, Final, Self
 import corral
 from corral.core.errors import ConfigError
 from corral.runner.network.plan import Egress, NetworkPlan
-from corral.runner.sandbox import imports, system_files
+from corral.runner.sandbox import imports, system_files, temporary
 from corral.runner.sandbox.copies import Copies, read_if_possible
 from corral.runner.sandbox.layout import (
     TEMPORARY,
@@ -120,6 +120,7 @@ class Sandbox:
         self.variables = {"HOME": str(plan.home), "TMPDIR": TEMPORARY}
         if plan.network:
             self.variables[ISOLATED] = "1"
+        self.temporary_root = Path(os.path.realpath(plan.home) + temporary.SUFFIX)
         self._has_worked = False
         self._homes = (plan.home, plan.homes.folder) if plan.homes else (plan.home,)
         self._common: Path | None = None

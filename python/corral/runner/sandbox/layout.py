@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Final
 
 TEMPORARY: Final = "/tmp"  # noqa: S108  each sandbox has its own
+# RAM disks for Corral's own short commands. `temporary` puts an agent's on disk.
+TEMPORARY_PATHS: Final = (TEMPORARY, f"/var{TEMPORARY}", "/dev/shm")  # noqa: S108
 _ISOLATION: Final = (
     "--unshare-user", "--unshare-pid", "--unshare-ipc", "--new-session", "--die-with-parent",
     "--cap-drop", "ALL", "--proc", "/proc", "--dev", "/dev",
-    "--tmpfs", TEMPORARY, "--tmpfs", f"/var{TEMPORARY}",
 )  # fmt: skip
 
 
@@ -55,6 +56,9 @@ def is_within(path: Path, folders: Iterable[Path]) -> bool:
 
 def build_arguments(layout: Layout, directory: Path) -> list[str]:
     words = list(_ISOLATION)
+    for temporary in TEMPORARY_PATHS:
+        words += ["--tmpfs", temporary]
+    ram_disks = ["/dev", "/"]
     if layout.is_offline:
         words.append("--unshare-net")
     for path, access in sorted(_add_fixed_folders(layout).items()):
@@ -65,6 +69,7 @@ def build_arguments(layout: Layout, directory: Path) -> list[str]:
             words += ["--ro-bind", str(path), str(path)]
         elif access is Access.HIDDEN_FOLDER and around in VISIBLE:
             words += ["--tmpfs", str(path)]
+            ram_disks.append(str(path))
         elif access is Access.HIDDEN_FILE and around in VISIBLE:
             words += ["--ro-bind", "/dev/null", str(path)]
     for path, source in layout.overlays.items():
@@ -75,8 +80,10 @@ def build_arguments(layout: Layout, directory: Path) -> list[str]:
     for link, target in layout.links.items():
         if layout.find_access(link) not in VISIBLE:
             words += ["--symlink", str(target), str(link)]
-    # Otherwise a write to an absent path would seem to succeed, and be lost.
-    return [*words, "--remount-ro", "/", "--chdir", str(directory), "--"]
+    # Otherwise a write to an absent path would seem to succeed, use memory, and be lost.
+    for ram_disk in ram_disks:
+        words += ["--remount-ro", ram_disk]
+    return [*words, "--chdir", str(directory), "--"]
 
 
 def _add_fixed_folders(layout: Layout) -> Mapping[Path, Access]:

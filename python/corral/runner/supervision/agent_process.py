@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from corral.runner.replies.outcome import TAIL_MAX_BYTES, End
 from corral.runner.supervision import spawn
+from corral.runner.supervision.containment import kill_all
 from corral.runner.supervision.launcher import Launched
 from corral.runner.supervision.processes import Process
 from corral.runner.supervision.store import RecordStore
@@ -60,6 +61,10 @@ class AgentProcess:
 
     def kill(self) -> None:
         self._containment.kill()
+
+    def kill_all(self) -> None:
+        if not self.exited.is_set():
+            kill_all(self._containment)
 
     async def close(self) -> End:
         """Stop the agent, wait until all of its processes are gone, and return how it exited."""

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from corral.core import logs
+from corral.runner.sandbox.temporary import TemporaryFolder
 from corral.runner.supervision import cgroup as cgroups
 from corral.runner.supervision import processes
 from corral.runner.supervision.processes import Process
@@ -145,6 +146,30 @@ class CgroupContainment:
 
     def release(self) -> None:
         self._strays.discard(self._leader)
+
+
+class SandboxContainment:
+    """A containment that removes its sandbox's temporary files once the processes are gone."""
+
+    def __init__(self, inner: Containment, folder: TemporaryFolder) -> None:
+        self._inner = inner
+        self._folder = folder
+        self.group = inner.group
+        self.list_processes = inner.list_processes
+        self.kill = inner.kill
+        self.release = inner.release
+
+    async def prove_gone(self) -> None:
+        await self._inner.prove_gone()
+        await self._folder.remove_gradually()
+
+
+def kill_all(containment: Containment) -> None:
+    """Kill at once even the processes that have left the leader's group."""
+    with contextlib.suppress(OSError):  # `prove_gone` finds them later
+        for process in containment.list_processes():
+            processes.kill(process)
+    containment.kill()
 
 
 def kill_leader(leader: int) -> None:

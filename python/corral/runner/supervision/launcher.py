@@ -6,11 +6,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from corral.runner.sandbox.confinement import OUTSIDE, Grant, HomesPlan, Sandbox
+from corral.runner.sandbox.temporary import TemporaryFolder, remove_abandoned
 from corral.runner.supervision import cgroup, spawn
 from corral.runner.supervision.containment import (
     CgroupContainment,
     Containment,
     GroupContainment,
+    SandboxContainment,
     Strays,
 )
 from corral.runner.supervision.store import RecordPhase, RecordStore, RunRecord
@@ -68,6 +70,8 @@ class Launcher:
         self._root = root
         self._scanner = Scanner(os.getpid())
         self._strays = Strays()
+        if sandbox is not None:
+            remove_abandoned(sandbox.temporary_root)
 
     def enter_home(
         self, plan: "ProgramPlan", channel: "Channel | None"
@@ -99,10 +103,26 @@ class Launcher:
     ) -> Launched:
         """Fork a child that waits at its barrier. Raises `OSError` and leaves nothing behind."""
         cwd = cwd or self.directory
-        if self.sandbox is not None and grant is not OUTSIDE:
-            command, environment = self.sandbox.enclose(
-                command, environment, cwd or Path("/"), grant or Grant()
-            )
+        if self.sandbox is None or grant is OUTSIDE:
+            return self._fork(record, command, environment, cwd)
+        command, environment = self.sandbox.enclose(
+            command, environment, cwd or Path("/"), grant or Grant()
+        )
+        folder = TemporaryFolder(self.sandbox.temporary_root)
+        try:
+            launched = self._fork(record, folder.mount(command), environment, cwd)
+        except OSError:
+            folder.remove()
+            raise
+        return launched._replace(containment=SandboxContainment(launched.containment, folder))
+
+    def _fork(
+        self,
+        record: RunRecord,
+        command: Sequence[str],
+        environment: Mapping[bytes, bytes],
+        cwd: Path | None,
+    ) -> Launched:
         path = None if self._root is None else self._root.create(record.token)
         child: spawn.Child | None = None
         try:

@@ -118,3 +118,19 @@ async def test_a_new_deny_rule_applies_from_the_next_turn(runner, work, tmp_path
     write(tmp_path / ".claude/settings.json", {"permissions": {"deny": ["WebFetch"]}})
     assert await runner.say(look) == "WebFetch"
     assert (await runner.say(look)).split() == ["WebFetch", "warm"]
+
+
+async def test_temporary_files_are_on_disk_and_go_with_their_sandbox(runner, work):
+    root = runner.sandbox.temporary_root
+    write(root / "1.987654321.killed/tmp/left", "")
+    write(work / "hidden/file", "")
+    runner.sandbox = Sandbox(replace(runner.sandbox.plan, hidden=[work / "hidden"]))
+    await runner.start(working_directory=str(work))
+    places = "/tmp /var/tmp /dev/shm"
+    step = f"sh for one in {places} /dev / hidden; do touch $one/mine && echo $one; done"
+    assert (await runner.say(step)).split() == places.split()
+    assert len(list(root.rglob("mine"))) == 3
+    await runner.say(f"sh mkdir -p /tmp/a/b; ln -s {work} /tmp/a/b/link; chmod 0 /tmp/a; echo ran")
+    await runner.stop()
+    assert not list(root.iterdir())
+    assert (work / "secret").exists()

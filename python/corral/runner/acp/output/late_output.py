@@ -16,7 +16,7 @@ from corral.core.clock import mono_s
 from corral.runner.acp.output.background import Background
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.work.account import WorkAccount
-from corral.runner.acp.work.items import Origin, describe_lost
+from corral.runner.acp.work.items import Item, Origin, describe_lost
 from corral.runner.protocol.late import RateLimit, Route
 from corral.runner.protocol.messages import Late, PrepareRequest, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan
@@ -156,6 +156,12 @@ class LateOutput:
         self.flush()
         if (failure.failure.kind, failure.failure.resets_at_ms) != self._failure:
             self.post(self._spool.new_id(), failure)
+
+    def post_stop(self, item: Item, reason: str) -> None:
+        """Post the notice that the runner has ended one piece of the work."""
+        if self.enabled:
+            stop = notice(RunOutcome.BACKGROUND_STOPPED, reason)
+            self.post(self._spool.new_id(), replace(stop, work=describe_lost([item]).encode()))
 
     def review(self) -> None:
         """Look for background commands. Call it only between turns."""

@@ -1,0 +1,1 @@
+"""End the work that fills the disk, before the stores on it fail."""

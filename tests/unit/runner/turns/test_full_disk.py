@@ -1,0 +1,96 @@
+"""Work that fills the disk is stopped, and no other. `test_real_full_disk` has real disks."""
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from corral.local.servers.wait import until_true
+from corral.runner.disk import space, watch
+from corral.runner.disk.space import MIB
+from corral.runner.protocol.messages import Finished, Late
+from tests.unit.runner.runner_host import WAIT_S, shell
+from tests.unit.runner.turns.test_background_work import CLAUDE, SLEEP
+from tests.unit.runner.turns.test_stops import is_alive, start_work
+
+# These end by themselves, because the real disk is much larger.
+LOG = 'for n in $(seq 200); do head -c 1M /dev/zero; sleep 0.01; done >"$HOME/disk/log"'
+FILES = 'for n in $(seq 200); do head -c 1M /dev/zero >"$HOME/disk/$n"; sleep 0.01; done'
+EMPTY_FILES = 'for n in $(seq 5000); do touch "$HOME/disk/$n"; done'
+
+
+@pytest.fixture(autouse=True)
+def disk(tmp_path, monkeypatch):
+    """A folder that counts as a disk of 400 MiB, of which 16 MiB and 1,000 inodes are free."""
+    folder = tmp_path / "disk"
+    folder.mkdir()
+
+    def measure(_):
+        sizes = [file.stat().st_size for file in folder.iterdir()]
+        inodes = {"f_files": 100_000, "f_favail": 1000 - len(sizes)}
+        return SimpleNamespace(
+            f_frsize=1, f_blocks=400 * MIB, f_bavail=16 * MIB - sum(sizes), **inodes
+        )
+
+    monkeypatch.setattr(space, "os", SimpleNamespace(**vars(os) | {"statvfs": measure}))
+    return folder
+
+
+@pytest.mark.parametrize(
+    "command",
+    [LOG, FILES, pytest.param(EMPTY_FILES, marks=pytest.mark.suite("ci"))],
+    ids=["log", "files", "empty files"],
+)
+async def test_only_the_request_that_fills_the_disk_is_stopped(runner, disk, command):
+    await runner.start(command=CLAUDE, auto_continue=True)
+    await start_work(runner, 'sh echo $$ >"$HOME/started"\npause\nspared')
+    result = await runner.run(f"sh {command}", session="bob")
+    assert (result.outcome, result.detail) == ("limit_exceeded", watch.REASON)
+    assert not result.safe_stop_ms
+    assert list(disk.iterdir())
+    assert [fault.code for fault in runner.list_disk_faults()] == ["disk_filler_stopped"]
+    runner.resume_agent()
+    assert (await runner.wait_for(Finished)).result.reply == b"spared"
+
+
+async def test_a_program_that_fills_the_disk_is_stopped(runner):
+    await runner.start(kind="exec", command=list(shell(LOG)))
+    result = await runner.run("")
+    assert (result.outcome, result.detail) == ("limit_exceeded", watch.REASON)
+
+
+async def test_a_conversations_other_commands_are_spared(runner):
+    await runner.start(late_output=True)
+    server = await runner.say(SLEEP)
+    writer = await runner.say(f"sh (read _ <$CONTINUE; {LOG}) >/dev/null 2>&1 & echo $!")
+    runner.resume_agent()
+    notice = (await runner.wait_for(Late)).result
+    assert (notice.outcome, notice.detail) == ("background_stopped", watch.REASON)
+    await until_true(lambda: not is_alive(writer), WAIT_S, "the writer's end")
+    assert (await runner.run(f"sh {FILES}")).outcome == "limit_exceeded"
+    assert is_alive(server)
+
+
+async def test_no_work_is_blamed_for_another_programs_writes(runner, disk, monkeypatch):
+    verdicts = []
+    find_fillers = watch.find_fillers
+
+    async def record_verdict(*arguments):
+        verdicts.append(await find_fillers(*arguments))
+        return verdicts[-1]
+
+    monkeypatch.setattr(watch, "find_fillers", record_verdict)
+    await runner.start()
+    await start_work(runner, 'sh echo $$ >"$HOME/started"\npause\nspared')
+    (disk / "foreign").write_bytes(bytes(8 * MIB))
+    await until_true(lambda: verdicts, WAIT_S, "a verdict")
+    runner.resume_agent()
+    assert (await runner.wait_for(Finished)).result.reply == b"spared"
+    assert not runner.list_disk_faults()
+
+
+def test_the_ballast_leaves_the_stores_their_room(disk):
+    measured = space.Disk(disk)
+    for free_mib, ballast_mib in ((100, 32), (30, 10), (20, 0)):
+        measured.fit_ballast(space.Space(free_mib * MIB, 0, 0))
+        assert measured.measure().free_bytes == (16 + ballast_mib) * MIB
