@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Protocol
 
+from corral.core.clock import mono_s
 from corral.runner.disk.space import MIB, Disk, Space
 from corral.runner.supervision import processes
 from corral.runner.supervision.processes import Process
@@ -24,10 +25,11 @@ from corral.runner.supervision.termination import SUSPEND_SCANS_MAX
 WRITTEN_MIN_BYTES: Final = MIB
 LOSS_MIN_SHARE: Final = 0.3  # other agents' work may have caused the rest
 COUNTED_MAX_FACTOR: Final = 4  # a counter far above the loss counts pipes or other disks
-POLL_S: Final = 0.005
-SLOT_POLLS: Final = 10
-TRIAL_ROUNDS: Final = 8
-NOISY_ROUNDS_MAX: Final = 2  # in which the disk loses room although all work is paused
+POLL_S: Final = 0.002
+SLOT_S: Final = 0.05
+SLOW_ROUND_S: Final = 1.0  # of a second trial, for work that rests between its writes
+TRIAL_ROUNDS: Final = 6
+NOISY_ROUNDS_MAX: Final = 1  # in which the disk loses room although all work is paused
 
 
 class Work(Protocol):
@@ -140,14 +142,23 @@ class Pause:
                 known.append(process)
                 processes.send_signal(process, signal.SIGSTOP)
 
-    def resume(self, work: Work) -> None:
+    @contextlib.contextmanager
+    def lift(self, work: Work) -> Iterator[None]:
+        """Let the work run. Afterwards its known processes stop first, as a scan takes time."""
+        self._resume(work)
+        yield
+        for process in self._suspended[work]:
+            processes.send_signal(process, signal.SIGSTOP)
+        self.suspend(work)
+
+    def _resume(self, work: Work) -> None:
         """Children go first, so that no shell finds its job stopped."""
-        for process in reversed(self._suspended.pop(work)):
+        for process in reversed(self._suspended[work]):
             processes.send_signal(process, signal.SIGCONT)
 
     def close(self) -> None:
-        for work in list(self._suspended):
-            self.resume(work)
+        for work in self._suspended:
+            self._resume(work)
 
 
 async def find_fillers(
@@ -158,12 +169,16 @@ async def find_fillers(
         return found
     if found := period.find_by_counters():
         for _ in range(NOISY_ROUNDS_MAX + 1):
-            if not await _loses_room(disk):
+            if not await _loses_room(disk, SLOT_S):
                 return found
-    return await _find_by_trial(disk, works, pause)
+    if found := await _find_by_trial(disk, works, pause, SLOT_S):
+        return found
+    return await _find_by_trial(disk, works, pause, SLOW_ROUND_S / (len(works) + 1))
 
 
-async def _find_by_trial(disk: Disk, works: Collection[Work], pause: Pause) -> list[Work]:
+async def _find_by_trial(
+    disk: Disk, works: Collection[Work], pause: Pause, slot_s: float
+) -> list[Work]:
     """The order is random, because another agent's runner may hold its trial at the same time."""
     trial = Period(disk, works)
     suspects = list(works)
@@ -173,14 +188,15 @@ async def _find_by_trial(disk: Disk, works: Collection[Work], pause: Pause) -> l
         random.shuffle(slots)
         for work in slots:
             if work is None:
-                if await _loses_room(disk):
+                if await _loses_room(disk, slot_s):
                     noisy_rounds += 1
                 continue
-            pause.resume(work)
-            if not await _loses_room(disk):
-                suspects.remove(work)
-            pause.suspend(work)
+            room_bytes = disk.measure().room_bytes
+            with pause.lift(work):
+                await _loses_room(disk, slot_s)
             await asyncio.sleep(POLL_S)  # for its last write to end
+            if disk.measure().room_bytes >= room_bytes:
+                suspects.remove(work)
         if found := trial.find_by_files():
             return found
         if not suspects or noisy_rounds > NOISY_ROUNDS_MAX:
@@ -188,9 +204,10 @@ async def _find_by_trial(disk: Disk, works: Collection[Work], pause: Pause) -> l
     return suspects
 
 
-async def _loses_room(disk: Disk) -> bool:
+async def _loses_room(disk: Disk, within_s: float) -> bool:
     room_bytes = disk.measure().room_bytes
-    for _ in range(SLOT_POLLS):
+    deadline_s = mono_s() + within_s
+    while mono_s() < deadline_s:
         await asyncio.sleep(POLL_S)
         if disk.measure().room_bytes < room_bytes:
             return True

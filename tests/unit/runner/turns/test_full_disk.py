@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from corral.local.servers.wait import until_true
-from corral.runner.disk import space, watch
+from corral.runner.disk import space, watch, writers
 from corral.runner.disk.space import MIB
 from corral.runner.protocol.messages import Finished, Late
 from tests.unit.runner.runner_host import WAIT_S, shell
@@ -79,6 +79,7 @@ async def test_no_work_is_blamed_for_another_programs_writes(runner, disk, monke
         verdicts.append(await find_fillers(*arguments))
         return verdicts[-1]
 
+    monkeypatch.setattr(writers, "SLOW_ROUND_S", 0.01)
     monkeypatch.setattr(watch, "find_fillers", record_verdict)
     await runner.start()
     await start_work(runner, 'sh echo $$ >"$HOME/started"\npause\nspared')
