@@ -184,6 +184,7 @@ async def _find_by_trial(
     suspects = list(works)
     noisy_rounds = 0
     for _ in range(TRIAL_ROUNDS):
+        disk.fit_ballast(disk.measure())  # a full disk loses nothing, and would clear everyone
         slots = [None, *suspects]
         random.shuffle(slots)
         for work in slots:
