@@ -46,7 +46,7 @@ async def test_only_the_request_that_fills_the_disk_is_stopped(runner, disk, com
     await start_work(runner, 'sh echo $$ >"$HOME/started"\npause\nspared')
     result = await runner.run(f"sh {command}", session="bob")
     assert (result.outcome, result.detail) == ("limit_exceeded", watch.REASON)
-    assert not result.safe_stop_ms
+    assert not result.failure.safe_stop_ms
     assert list(disk.iterdir())
     assert [fault.code for fault in runner.list_disk_faults()] == ["disk_filler_stopped"]
     runner.resume_agent()
