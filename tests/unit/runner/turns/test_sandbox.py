@@ -130,7 +130,7 @@ async def test_temporary_files_are_on_disk_and_go_with_their_sandbox(runner, wor
     step = f"sh for one in {places} /dev / hidden; do touch $one/mine && echo $one; done"
     assert (await runner.say(step)).split() == places.split()
     assert len(list(root.rglob("mine"))) == 3
-    await runner.say(f"sh mkdir -p /tmp/a/b; ln -s {work} /tmp/a/b/link; chmod 0 /tmp/a; echo ran")
+    await runner.say(f"sh cd $TMPDIR; mkdir -p a/b; ln -s {work} a/b/link; chmod 0 a; echo ran")
     await runner.stop()
     assert not list(root.iterdir())
     assert (work / "secret").exists()
