@@ -344,7 +344,7 @@ class TestPeers:
             "import json, os, sys\n"
             "from pathlib import Path\n"
             "from corral.core.errors import CorralError\n"
-            "from corral.cowboy.control_socket import ask\n"
+            "from corral.core.control_socket import ask\n"
             "os.setuid(int(sys.argv[1]))\n"
             "try:\n"
             "    answer = ask(Path(sys.argv[2]), {'op': 'echo', 'value': 7})\n"

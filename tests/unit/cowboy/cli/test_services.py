@@ -21,7 +21,7 @@ UNUSED_BY_SERVICES = {"acp", "aiohttp", "markdown_it", "mcp", "prometheus_client
 RUNNER_UNTIL_READY = """
 import dataclasses, signal
 from corral.cowboy.main import cli
-from corral.cowboy.runner import main as service
+from corral.runner import main as service
 serve = service.main
 service.main = lambda options: serve(dataclasses.replace(options, use_cgroups=False))
 service.Notifier.ready = lambda *_: signal.raise_signal(signal.SIGTERM)
