@@ -35,10 +35,10 @@ class BackgroundCommand:
 
     def stop(self, reason: str) -> None:
         conversation = self.conversation
-        doomed = self.list_processes()
+        writers = self.list_processes()
         conversation.account.begin_stop()
         conversation.workplace.add_note(NOTE)
-        for process in doomed:
+        for process in writers:
             processes.kill(process)
         conversation.late.post_stop(self.item, reason)
         self.pool.start_ending(conversation, [self.item])
