@@ -30,9 +30,6 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
-from corral.core.failures import classifier, texts
-from corral.core.failures.kinds import Kind
-
 if not __package__ and Path(__file__).resolve().match("corral/chat_agent/main.py"):
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # run by its path, with -IS
 
@@ -60,6 +57,8 @@ from corral.chat_agent.tokens import count_cached, count_tokens_min, is_context_
 from corral.chat_agent.vision import locate_description, read_vision
 from corral.core.chat import commands
 from corral.core.chat.spelling import parse_prompt
+from corral.core.failures import classifier, texts
+from corral.core.failures.kinds import Kind
 from corral.core.failures.waits import format_wait, parse_retry_after
 from corral.runner.vendors.system_prompt import SYSTEM_VARIABLE
 
