@@ -72,6 +72,8 @@ def read_tool_response(update: Mapping[str, Any]) -> list[Sign]:
     match tool.get("toolName"), response:
         case _, {"backgroundTaskId": str(key)}:
             return [Started(WorkKind.COMMAND, key, call_id=call_id)]
+        case "TaskStop", {"task_id": str(key)}:
+            return [Ended(key, Result.STOPPED)]
         case "CronCreate", {"id": str(key)}:
             timer = Started(
                 WorkKind.TIMER,

@@ -11,7 +11,8 @@ GOAL_KEY = "goal"  # a session has one at most
 class Result(Enum):
     FINISHED = auto()
     FAILED = auto()
-    UNKNOWN = auto()  # as after a stop
+    STOPPED = auto()  # by a call of the agent's own, so its model knows
+    UNKNOWN = auto()  # as after any other stop
 
 
 class Started(NamedTuple):

@@ -18,6 +18,7 @@ Each line of a prompt is one step:
     sync             wait until the client has read everything so far
     await-cancel     wait until the client cancels the prompt
     sh COMMAND       reply with the command's output
+    touch PATH       create the file, without any output
     at-exit COMMAND  run the command when the agent stops
     enter MODE       change the mode unasked
     show KEY         reply with `mode`, `cwd`, `sessionId`, `prompt` or `mcpServers`
@@ -170,6 +171,8 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
         case "sh":
             with os.popen(rest) as output:  # noqa: S605
                 say(output.read().strip())
+        case "touch":
+            os.close(os.open(rest, os.O_CREAT))
         case "at-exit":
             atexit.register(os.system, rest)
         case "enter":

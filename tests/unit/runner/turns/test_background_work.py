@@ -202,3 +202,37 @@ async def test_a_failed_request_gets_no_second_notice_for_a_turn_that_did_nothin
     assert (await runner.wait_for(Finished | Late)).result.outcome == "agent_error"
     runner.table.handle(Go((await runner.prepare("next")).turn, 1))
     assert (await runner.wait_for(Finished | Late)).result.outcome == "completed"
+
+
+@pytest.mark.parametrize(
+    ("server", "is_asked", "obstacle"),
+    [("", True, ""), ("", False, "open_call"), (SLEEP, True, "background_work")],
+    ids=["stopped", "lost", "survives"],
+)
+async def test_work_that_the_agent_has_stopped_is_no_obstacle(runner, server, is_asked, obstacle):
+    await runner.start(command=CLAUDE, auto_continue=True)
+    steps = [
+        run_call("serve", server, MOVED),
+        sdk_message(subtype="task_notification", task_id="b", status="stopped"),
+        tool_response("TaskStop", task_id="b") if is_asked else "",
+    ]
+    result = await runner.run("\n".join([*steps, "sync", "sh kill -KILL $PPID"]))
+    assert (result.failure.obstacle, bool(result.failure.safe_stop_ms)) == (obstacle, not obstacle)
+    assert (b"Stopped by the agent: `serve`" in result.work) == (not obstacle)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("cause", ["turn", "helper"])
+async def test_a_restart_reports_no_work_that_never_was(runner, cause, is_killed):
+    """Claude's `idle` follows its response, and it runs programs of its own, such as git."""
+    idle = sdk_message(subtype="session_state_changed", state="idle")
+    steps = [idle, idle.replace("idle", "running")] if cause == "turn" else [SLEEP]
+    read = runner.folder / "read"
+    await runner.start(command=CLAUDE, late_output=True)
+    await say(runner, "\n".join([*steps, "hello", "end", idle, "sync", f"touch {read}"]))
+    runner.resume_agent()
+    await until_true(read.exists, WAIT_S, "the turn's end")
+    if not is_killed:
+        await runner.stop()
+    assert not list(runner.channels.glob("late-*/*/*"))
+    assert not list(runner.channels.glob("*.work"))

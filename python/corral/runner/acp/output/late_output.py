@@ -100,6 +100,13 @@ class LateOutput:
         return self.enabled and (self._account.is_working or self._began_s is not None)
 
     @property
+    def _has_work_to_lose(self) -> bool:
+        """Whether a kill would cost work, a report on it, or text that is not posted yet."""
+        is_writing = self.transcript.has_output or not self._silent.is_set()
+        account = self._account
+        return self.working and (account.has_running_work or account.owes_report or is_writing)
+
+    @property
     def may_change_files(self) -> bool:
         """Like `working`, without the time that the agent gets to react to a command's end."""
         return self.enabled and (self._account.may_change_files or self._began_s is not None)
@@ -248,7 +255,7 @@ class LateOutput:
             result = replace(result, own_turns=self._account.unreported_turns)
             self._account.unreported_turns = 0
         replaced = None
-        if not self.working:
+        if not self._has_work_to_lose:
             replaced = self._reserved
             self._reserved = None
         self._spool.add(self._build_event(turn, result), replaced)
@@ -259,11 +266,9 @@ class LateOutput:
         account.scan(math.inf)
         if not self.working:
             return False
-        if account.has_own_calls or (self._marks_end and not self._silent.is_set()):
+        if account.has_running_work or (self._marks_end and not self._silent.is_set()):
             return True
-        if not account.is_working:
-            return False
-        return exited or bool(account.list_background()) or not self.transcript.has_answer
+        return account.owes_report and (exited or not self.transcript.has_answer)
 
     def close(self, stopped_because: str = "") -> None:
         """Post what is left and, given a reason, the notice that work was stopped."""
@@ -282,11 +287,11 @@ class LateOutput:
     def update_reservation(self) -> None:
         """Keep the notice that a kill would leave true."""
         work = describe_lost(self._account.list_background())
-        if self.working and (self._reserved is None or work != self._reserved_work):
+        if self._has_work_to_lose and (self._reserved is None or work != self._reserved_work):
             lost = self._build_notice("the runner was restarted")
             self._reserved = self._spool.reserve(lost, self._reserved)
             self._reserved_work = work
-        elif self._reserved is not None and not self.working:
+        elif self._reserved is not None and not self._has_work_to_lose:
             self._spool.discard(self._reserved)
             self._reserved = None
 

@@ -33,6 +33,7 @@ from corral.runner.vendors.default import Vendor
 from corral.runner.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn
 
 SETTLE_MS = 1000  # for the last processes of a reported call to exit
+DISMISSAL_MS = 10_000  # likewise, for those of a command that the agent has stopped
 SETTLE_SCAN_S = 0.05
 GOAL_PAUSE_MS = 5000  # between two turns for a goal
 TIMER_DELAY_MS = 120_000  # a timer can fire this long after its time
@@ -93,6 +94,9 @@ class WorkAccount:
         self._open_calls: dict[str, _OpenCall] = {}  # by id
         self._awaited: dict[str, Call] = {}  # commands whose end will be reported, by key
         self._reacts_until_s = 0.0  # infinite while there are items
+        self._owes_report = False  # until then, on work that it has started
+        self._has_run_command = False  # since the latest prompt began
+        self._dismissed_ms = 0  # when it last stopped a command
         self._settling: asyncio.TimerHandle | None = None
 
     @property
@@ -103,6 +107,16 @@ class WorkAccount:
     def is_working(self) -> bool:
         """Whether work runs, or has just ended, so that the agent may still react to it."""
         return self.has_own_calls or mono_s() < self._reacts_until_s
+
+    @property
+    def has_running_work(self) -> bool:
+        """Whether something that the model has started goes on outside a prompt."""
+        return self.has_own_calls or any(not item.is_helper for item in self.list_background())
+
+    @property
+    def owes_report(self) -> bool:
+        """Whether the agent has yet to react to the end of its work."""
+        return self._owes_report and self.is_working
 
     @property
     def may_change_files(self) -> bool:
@@ -165,9 +179,14 @@ class WorkAccount:
         self.items = [item for item in self.items if item.kind is not WorkKind.TURN]
         self.prompter = Origin(sender, wall_ms())
         self._is_prompting = True
+        self._has_run_command = False
+        self.expect_turn()
+        self._publish()
+
+    def expect_turn(self) -> None:
+        """The agent's next turn is not its own: it answers a prompt or a follow-up."""
         self._has_turn_ended = False
         self._is_own_turn_next = False
-        self._publish()
 
     def end_prompt(self) -> None:
         """Commands that still run are background work now, even if their calls are open."""
@@ -238,6 +257,8 @@ class WorkAccount:
         if call is None or kind not in ("tool_call", "tool_call_update"):
             return None
         call.facts |= tool_calls.summarise(update, self._cwd, self._secrets)
+        if call.runs_command:
+            self._has_run_command = True
         if is_new and call.runs_command:
             self._disown_recent()
         return call
@@ -278,7 +299,9 @@ class WorkAccount:
 
     def _drop_command(self, item: Item) -> None:
         self.items.remove(item)
-        if item.call is not None and wall_ms() < item.settles_ms:
+        if item.call is not None and item.is_dismissed:
+            self.log.settle_stopped(item.call)
+        elif item.call is not None and wall_ms() < item.settles_ms:
             self.log.settle(item.call)
 
     def _add_command(self, trees: list[Tree], text: str = "") -> Item:
@@ -287,6 +310,7 @@ class WorkAccount:
         if not text:
             item.text = self._summarise(" ".join(read_arguments(members[-1].pid)))
             item.is_unnamed = True
+            item.is_helper = self.vendor.reports_all_calls and not self._has_run_command
         item.processes = {process.key for process in members}
         item.sessions = {process.session for process in members} - self.processes.agent_sessions
         return item
@@ -325,7 +349,9 @@ class WorkAccount:
 
     def _scan_settling(self) -> None:
         self.scan(math.inf)
-        if any(wall_ms() < item.settles_ms for item in self.items):
+        is_exiting = any(item.is_dismissed for item in self.items)
+        awaits_exit = is_exiting and wall_ms() < self._dismissed_ms + DISMISSAL_MS
+        if awaits_exit or any(wall_ms() < item.settles_ms for item in self.items):
             self._scan_soon()
 
     def _await_command(self, sign: Started) -> None:
@@ -369,10 +395,19 @@ class WorkAccount:
         trees = self._assign_processes()
         if not self._has_running_call():  # a subagent may have left commands
             self._adopt(trees)
-        if call is None or sign.result is Result.UNKNOWN:
+        if call is None:
             return
         survivor = next((item for item in self.items if item.call is call), None)
-        if survivor is not None and sign.result is Result.FINISHED:
+        if sign.result is Result.UNKNOWN:
+            if len(self._awaited) < ITEMS_MAX:
+                self._awaited[sign.key] = call  # the agent may yet say that it has stopped it
+        elif sign.result is Result.STOPPED and survivor is None:
+            self.log.settle_stopped(call)
+        elif sign.result is Result.STOPPED and survivor is not None:
+            survivor.is_dismissed = True
+            self._dismissed_ms = wall_ms()
+            self._scan_soon()
+        elif survivor is not None and sign.result is Result.FINISHED:
             self._let_settle(survivor)
         elif survivor is None:
             self.log.settle(call, has_failed=sign.result is Result.FAILED)
@@ -396,6 +431,8 @@ class WorkAccount:
     def _end_turn(self) -> None:
         self._is_turn_open = False
         self._has_turn_ended = True
+        if self.list_items(WorkKind.TURN):
+            self._owes_report = False
         self.items = [item for item in self.items if item.kind is not WorkKind.TURN]
         if not self._is_prompting:
             self._await_goal_turn()
@@ -437,7 +474,9 @@ class WorkAccount:
         if not (self._is_prompting or self._is_turn_open):
             now_ms = wall_ms()
             self.items = [item for item in self.items if not 0 < item.expires_ms <= now_ms]
-        if self.list_background():
+        background = self.list_background()
+        self._owes_report = self.owes_report or any(map(_calls_for_report, background))
+        if background:
             self._reacts_until_s = math.inf
         else:
             self._reacts_until_s = min(self._reacts_until_s, mono_s() + grace_s)
@@ -446,3 +485,9 @@ class WorkAccount:
     def _publish(self) -> None:
         self.log.set_other_work(has_any=bool(self.items) or self.has_own_calls)
         self._on_change()
+
+
+def _calls_for_report(item: Item) -> bool:
+    """An unnamed or settling process may be no work at all, so its end is no news."""
+    is_doubtful = item.is_unnamed or wall_ms() < item.settles_ms
+    return not (is_doubtful or item.is_dismissed or item.kind is WorkKind.TURN)

@@ -35,6 +35,8 @@ class Item:
     processes: set[Key] = field(default_factory=set)
     sessions: set[int] = field(default_factory=set)
     is_unnamed: bool = False  # no call has named it, so `text` is a command line from /proc
+    is_helper: bool = False  # the agent's program has started it, and not its model
+    is_dismissed: bool = False  # the agent has asked for its end
     settles_ms: int = 0  # processes that exit by then were only the tail of their call
     # Of a timer or a goal:
     due_ms: int = 0  # of a timer that fires once
@@ -52,7 +54,7 @@ def describe_lost(items: Iterable[Item]) -> str:
     """Return the list for a notice that this work was cut short. Empty if it names nothing."""
     lists: dict[str, list[str]] = {STARTED: [], "Ended": []}
     for item in items:
-        if item.kind is not WorkKind.TURN:
+        if item.kind is not WorkKind.TURN and not item.is_helper:
             lists["Ended" if item.kind in LOOPS else STARTED].append(item.describe())
     sentences = [
         f"{heading}: {', '.join(list(dict.fromkeys(names))[-CALLS_SHOWN_MAX:])}."

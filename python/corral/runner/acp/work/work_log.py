@@ -37,6 +37,7 @@ CALLS_TOLD_MAX = 32  # likewise, to the model
 UNAPPROVED = "Never approved"
 FINISHED = "Finished"
 FAILED = "Failed"
+STOPPED = "Stopped by the agent"
 STARTED = "Started, result unknown"
 
 _FROM_MODEL = ("agent_message_chunk", "agent_thought_chunk", "tool_call")
@@ -308,6 +309,11 @@ class WorkLog:
         call.facts.pop("background", None)
         self._commit_soon()
 
+    def settle_stopped(self, call: Call) -> None:
+        """Record that the agent itself has ended that work."""
+        call.state = STOPPED
+        self.settle(call)
+
     def set_other_work(self, *, has_any: bool) -> None:
         """A kill leaves the result of any background work unknown, whichever request started it."""
         if has_any != self._has_other_work:
@@ -342,7 +348,7 @@ class WorkLog:
         self._is_urgent = False
         if self._marked is None:  # a call's start removes the mark before anything slow
             self._update_mark()
-        headings = (FINISHED, FAILED, STARTED)
+        headings = (FINISHED, FAILED, STOPPED, STARTED)
         if self._interruptions is not None:
             self._interruptions.store(self._format((*headings, UNAPPROVED), CALLS_TOLD_MAX))
         text = self._format(headings, CALLS_SHOWN_MAX).encode()
