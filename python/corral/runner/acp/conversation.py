@@ -18,7 +18,7 @@ from corral.runner.acp import errors
 from corral.runner.acp.agent_requests import Responder
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.content import explain_unheard_audio, is_slash_command
-from corral.runner.acp.output import late_output
+from corral.runner.acp.output import late_output, retry_notes
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt, State
 from corral.runner.acp.questions.approvals import Permission
@@ -547,13 +547,13 @@ class Conversation:
             if self.connection.process is None:
                 await room()
                 await self._start_agent(request)
-            await self._enforce_mode()
+            await self.session.enforce_mode(transcript)
         if order.calls:
             reply = await run_calls(settings, order.calls)
             transcript.add_paragraph(reply.text)
             transcript.settings_reply = reply.text
             if order.needs_process:  # the model decides whether there is an automatic mode
-                await self._enforce_mode()
+                await self.session.enforce_mode(transcript)
             if not order.text:
                 return False
             if not reply.has_succeeded:
@@ -564,14 +564,6 @@ class Conversation:
         if remark:
             transcript.add_remark(remark)
         return has_more
-
-    async def _enforce_mode(self) -> None:
-        settings = self.session.settings
-        await settings.enforce_mode()
-        if note := await settings.enforce_locks():
-            self._add_note(note)
-        if note := settings.take_fallback_note():
-            self.prompt_transcript.add_remark(f"({note})")
 
     async def _start_agent(self, request: PrepareRequest) -> None:
         await self.workplace.enter(self.prompt_transcript)
@@ -632,6 +624,7 @@ class Conversation:
         """Count the agent's output, processes and tool calls as this prompt's from now on."""
         self.late.flush()
         self.record.is_open = True
+        retry_notes.store_unseen(self.workplace.channel, prompt.transcript)
         self.late.begin_prompt(request.sender)
         self.stopper.allow_tools()
         may_continue = self._plan.auto_continue and self.connection.vendor.keeps_interrupted_calls
@@ -659,6 +652,7 @@ class Conversation:
             text = request.prompt
             prompt.follow_up = None
             prompt.denied = False
+            self.account.expect_turn()
             prompt.transcript.add_paragraph("")
 
     async def _send_cancel(self) -> None:

@@ -320,6 +320,8 @@ class Pool:
         channel = self.find_channel(request.session)
         if is_in_terminal or forks.is_lent(channel, channel.session_id() or ""):
             because = "this conversation was opened in a terminal"
+        elif self._launcher.homes and self._launcher.homes.has_moved(channel, request):
+            because = "this conversation has moved to another home, without the old home's files"
         elif not self.plan.auto_continue:
             because = "the operator has turned that off"
         elif wall_ms() > request.origin.start_by_ms:

@@ -82,6 +82,7 @@ class Workplace:
         self.channel = channel
         self._manifest = Manifest()
         self._introduction: list[str] = []  # for the first prompt of a process
+        self._has_moved = False  # to another home, which the introduction says
         self._projects = projects
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
@@ -188,10 +189,10 @@ class Workplace:
         """Prepare the directory before the agent starts. Return whether that ends a session."""
         if self._projects is None:
             return False
-        if self.channel.has_record(records.MOVED):
+        if not self._has_moved and self.channel.has_record(records.MOVED):
             transcript.note(_MOVED)
             self.add_note(f"Note from the chat system: {_MOVED}")
-            self.channel.remove_records(records.MOVED)
+            self._has_moved = True
         if self.location.branch and self._holding is None:
             self._holding = await self._projects.take_over(self.channel, self.location)
             self.location = self.location._replace(branch=self._holding.branch)
@@ -232,6 +233,10 @@ class Workplace:
         self._clear_description()
         if self._projects is not None:
             self._projects.mark_used(self.location)
+        if self._has_moved:
+            self._has_moved = False
+            with contextlib.suppress(OSError):
+                self.channel.remove_records(records.MOVED)
         notes = self._introduction
         self._introduction = []
         notes += [self.interruptions.take_note(), unanswered.take_note(self.channel)]

@@ -58,6 +58,13 @@ class Homes:
         inherited = self.read_name(self._find_first(channel, request), records.GROUP_HOME)
         return choice.choose_home(self.plan, request, self.read_name(channel), inherited)
 
+    def has_moved(self, channel: Channel, request: PrepareRequest) -> bool:
+        """Whether the request would get another home than the conversation's last prompt had."""
+        if channel.has_record(records.MOVED):
+            return True
+        stored = self.read_name(channel) or OWNER
+        return channel.session_id() is not None and self.choose(channel, request) != stored
+
     def assign(
         self, name: str, channel: Channel, request: PrepareRequest, plan: ExecPlan | AcpPlan
     ) -> None:
@@ -150,7 +157,7 @@ class Homes:
                 channel.remove_records(
                     records.START, records.FILES
                 )  # they describe the earlier directory
-            channel.write_record(records.MOVED, {}, flush=False)
+            channel.write_record(records.MOVED, {}, flush=True)
 
     def _locate_home(self, name: str) -> Path:
         return self._sandbox.plan.home if name == OWNER else self.plan.folder / name / "home"

@@ -197,16 +197,22 @@ class AcpRun(BaseRun):
         if conversation.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         result = self._add_retry_facts(conversation, result)
-        if result.failure.safe_stop_ms:
-            notes = result.heard or prompt.transcript.split_notes()[0]
-            retry_notes.store_notes(
-                conversation.workplace.channel, notes, prompt.transcript.settings_reply
-            )
+        self._settle_notes(conversation, result)
         result = replace(result, work=self._settle_work(conversation, result))
         is_early = prompt.has_failed_before_work and not (self._is_answer or result.work)
         if result.outcome == RunOutcome.AGENT_ERROR and is_early:
             result = add_facts(result, nothing_ran=True)
         return result
+
+    def _settle_notes(self, conversation: Conversation, result: RunResult) -> None:
+        """Keep the runner's notes for a later turn, unless the chat gets them now."""
+        channel = conversation.workplace.channel
+        transcript = conversation.prompt_transcript
+        if result.failure.safe_stop_ms:
+            notes = result.heard or transcript.split_notes()[0]
+            retry_notes.store_notes(channel, notes, transcript.settings_reply)
+        elif result.outcome in REPLY_OUTCOMES or result.heard:
+            retry_notes.erase_notes(channel)
 
     async def _settle_processes(
         self, conversation: Conversation, result: RunResult
@@ -266,8 +272,9 @@ class AcpRun(BaseRun):
             return notice(RunOutcome.KILLED, self._note)
         if not self._is_answer:
             conversation.prompt(self._request, self._pool.wait_for_closing)
-            notes = retry_notes.take_notes(conversation.workplace.channel)
-            if self._request.origin.start_by_ms:
+            is_retry = bool(self._request.origin.start_by_ms)
+            notes = retry_notes.read_notes(conversation.workplace.channel, is_retry=is_retry)
+            if is_retry or not self._request.order.has_move:
                 conversation.prompt_transcript.carry_notes(notes)
             return None
         question = conversation.question

@@ -53,12 +53,12 @@ START: Final = Record[Start]("start")
 WORK: Final = Record[Work]("work")
 UNANSWERED: Final = Record[dict[str, str]]("unanswered")  # `reason`
 INTERRUPTED: Final = Record[Mapping[str, Sequence[tuple[int, str]]]]("interrupted")  # `lists`
-RETRY_NOTES: Final = Record[dict[str, list[str]]]("retry-notes")  # `notes`
+RETRY_NOTES: Final = Record[dict[str, list[str]]]("retry-notes")  # `notes` or `unseen`
 RETRY_AFTER: Final = Record[str]("retry-after")  # a Unix time, from the proxy
 REFUSAL: Final = Record[dict[str, str]]("refusal")  # `session` and `error`
 HOSTS: Final = Record[dict[str, list[str]]]("hosts")  # `hosts` that a person has granted
 REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
-MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until the chat has been told
+MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until a prompt is sent there
 # These end with the session, whose id goes first.
 OF_SESSION: Final = (
     *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED),

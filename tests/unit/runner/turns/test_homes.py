@@ -1,9 +1,11 @@
 """People who share an isolated agent share neither its home nor its working directory."""
 
+import shutil
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from corral.core.clock import wall_ms
 from corral.core.errors import UsageError
 from corral.core.wire.attachments import Attachment, encode
 from corral.core.wire.chats import Chat, digest_user
@@ -15,7 +17,7 @@ from corral.runner.homes.choice import choose_home
 from corral.runner.network import apis
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol import late
-from corral.runner.protocol.messages import CHANNEL_BUSY, Clones, ListClones
+from corral.runner.protocol.messages import CHANNEL_BUSY, Clones, Go, ListClones
 from corral.runner.protocol.names import session_id
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 from corral.runner.storage.directories import Channel
@@ -105,6 +107,33 @@ async def test_a_chat_leaves_its_home_when_somebody_joins(runner, sandbox, tmp_p
     reply = await runner.say("sh cat ~/word word 2>&1", **joined)
     assert reply.count("No such file") == 2
     assert "moved to another home" in reply
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_a_waiting_retry_ends_when_its_chat_moves(runner, sandbox, has_moved):
+    await runner.start(auto_continue=True)
+    await runner.run("error 529", **message("bob"))
+    if has_moved:
+        await runner.say("!mode", **message("bob", "eve"))
+    retry = message("bob", "eve", start_by_ms=wall_ms() + 60_000)
+    reply = await runner.say("push", **retry)
+    assert reply.startswith("I did not continue your request, because this conversation has moved")
+
+
+@pytest.mark.parametrize("is_retry", [False, True])
+async def test_the_note_of_a_move_survives_a_kill(runner, sandbox, tmp_path, is_retry):
+    await runner.start(auto_continue=True)
+    await runner.run("error 529", **message("bob"))
+    prepared = await runner.prepare("touch begun\nawait-cancel", **message("bob", "eve"))
+    runner.table.handle(Go(prepared.turn, 1))
+    await until_true(lambda: list(tmp_path.rglob("begun")), WAIT_S, "the prompt")
+    runner.channels = shutil.copytree(runner.channels, tmp_path / "after-kill")
+    await runner.start(auto_continue=True)
+    fields = message("bob", "eve", start_by_ms=wall_ms() + 60_000 if is_retry else 0)
+    reply = await runner.say("push", **fields)
+    assert reply.count("moved to another home") == 1
+    assert reply.endswith("push")
+    assert await runner.say("again", **fields) == "again"
 
 
 @pytest.mark.parametrize("origin", ["earlier", "."])  # the second is the user's own home

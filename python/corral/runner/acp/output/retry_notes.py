@@ -1,23 +1,43 @@
-"""Keep a failed turn's notes for its automatic retry, because the notice of a wait omits them."""
+"""Keep the runner's notes for a chat until a reply has them.
+
+The notice of a wait omits them, so the automatic retry brings them. After a kill they are `unseen`,
+and any next reply does.
+"""
 
 import contextlib
 
 from corral.core.shapes import as_list
+from corral.runner.acp.output.transcript import Transcript
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 
 def store_notes(channel: Channel, text: bytes, settings_reply: str) -> None:
-    """The retry makes its settings again, perhaps with another result."""
+    _write(channel, "notes", text, settings_reply)
+
+
+def store_unseen(channel: Channel, transcript: Transcript) -> None:
+    """Call it before a prompt is sent."""
+    if not transcript.has_answer:  # otherwise it continues a turn that has shown them
+        _write(channel, "unseen", transcript.read_notes(), transcript.settings_reply)
+
+
+def read_notes(channel: Channel, *, is_retry: bool) -> list[str]:
+    record = channel.read_record(records.RETRY_NOTES)
+    notes = as_list(record.get("unseen"))
+    if is_retry:
+        notes += as_list(record.get("notes"))
+    return list(map(str, notes))
+
+
+def erase_notes(channel: Channel) -> None:
+    with contextlib.suppress(OSError):
+        channel.remove_records(records.RETRY_NOTES)
+
+
+def _write(channel: Channel, key: str, text: bytes, settings_reply: str) -> None:
+    """A retry makes its settings again, perhaps with another result."""
     notes = text.decode(errors="replace").replace(settings_reply, "", 1)
     if paragraphs := list(filter(None, notes.split("\n\n"))):
         with contextlib.suppress(OSError):
-            channel.write_record(records.RETRY_NOTES, {"notes": paragraphs}, flush=False)
-
-
-def take_notes(channel: Channel) -> list[str]:
-    notes = as_list(channel.read_record(records.RETRY_NOTES).get("notes"))
-    if notes:
-        with contextlib.suppress(OSError):
-            channel.remove_records(records.RETRY_NOTES)
-    return list(map(str, notes))
+            channel.write_record(records.RETRY_NOTES, {key: paragraphs}, flush=False)

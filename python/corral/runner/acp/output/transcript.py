@@ -166,6 +166,10 @@ class Transcript:
         text = self._make_readable(self._read_written(max_bytes, start))
         return text[-max_bytes:].decode(errors="ignore")
 
+    def read_notes(self) -> bytes:
+        """Return the runner's paragraphs, and leave them in the text."""
+        return self._secrets.redact("\n\n".join(self._added).encode(errors="replace"))
+
     def split_notes(self) -> tuple[bytes, bytes]:
         """Take out the runner's paragraphs. Return them, and the end of the agent's own text."""
         notes = []

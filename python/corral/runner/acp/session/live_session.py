@@ -84,6 +84,13 @@ class Session:
         for sentence in await self.settings.restore(mode):
             transcript.note(sentence)
 
+    async def enforce_mode(self, transcript: Transcript) -> None:
+        await self.settings.enforce_mode()
+        if note := await self.settings.enforce_locks():
+            transcript.note(note)
+        if note := self.settings.take_fallback_note():
+            transcript.add_remark(f"({note})")
+
     async def fork(self, parent: str) -> str:
         """Return the id of a fork, which a later process can load."""
         opener = self._create_opener([])
