@@ -181,8 +181,9 @@ def system_tool(name):
 class AgentLab(contextlib.ExitStack):
     """The namespaces and the model. `share` lists folders under /tmp that agents may see."""
 
-    def __init__(self, share=()):
+    def __init__(self, share=(), model="tests.harness.agents.scripted_model"):
         super().__init__()
+        self._model = model
         self.prefix = install()
         self.node = conda.install("nodejs", NODE_VERSION, "node")
         self.root = Path(tempfile.mkdtemp(prefix="lab", dir="/tmp"))  # short, for socket paths
@@ -315,7 +316,7 @@ class AgentLab(contextlib.ExitStack):
         model = [
             *self._python(),
             "-m",
-            "tests.harness.agents.scripted_model",
+            self._model,
             str(self._log.parent),
         ]
         write_script(

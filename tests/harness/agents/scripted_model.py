@@ -459,9 +459,10 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
 
-def main(directory, port):
-    server = ThreadingHTTPServer(("127.0.0.1", int(port)), Handler)
+def main(directory, port, handler=Handler):
+    server = ThreadingHTTPServer(("127.0.0.1", int(port)), handler)
     server.directory = Path(directory)
+    (server.directory / "port").write_text(str(server.server_port))
     (server.directory / "requests.jsonl").touch()  # signals that the port is open
     server.serve_forever()
 

@@ -1,0 +1,150 @@
+"""Judge a night by the six rules for a task. It reads the room as a person would. No I/O."""
+
+import re
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+
+from tests.harness.night.evidence import Evidence, Fact
+from tests.harness.night.plans import BACKGROUND, KILLS, REPORT, SERVER, TESTS
+
+STOPPED = r"^Cancell?ed\b(?!\. The agent may)|because it was stopped"
+WAITS = r"I will (continue|keep trying)"
+GIVES_UP = r"I will not continue|!retry"
+OVERTAKEN = "a later request has followed"
+STEP = r"step ([a-z]+_[a-z]+)"
+
+
+def _list_stops(night: Evidence) -> Iterator[tuple[str, Fact]]:
+    """Yield each task of which the chat says that it was stopped, with that post."""
+    for post in night.search(STOPPED):
+        yield "main" if post.subject in ("", "!stop", "!retry") else post.subject, post
+    for post in night.search("^Ended: "):
+        for step in re.findall(STEP, post.text):
+            yield step.partition("_")[0], post
+
+
+def check_stops(night: Evidence) -> Iterator[str]:
+    for task, stop in _list_stops(night):
+        asked_at = night.select("did", "!stop").first_at
+        revived_at = night.after(asked_at).select("did", "!retry").first_at
+        for fact in night.after(stop.at).before(revived_at):
+            is_work = fact.what in ("started", "finished", "asked")
+            if fact.task == task and (is_work or re.search(WAITS, fact.text)):
+                yield f"after the stop: {fact.what} {fact.subject}"
+    may_end_server = night.select("did", *KILLS) or night.search(f"^Ended: .*{SERVER}")
+    if night.search(STOPPED) and SERVER in night.list_unfinished() and not may_end_server:
+        yield "the stop ended an earlier task's server"
+
+
+def check_order(night: Evidence) -> Iterator[str]:
+    early = night.before(night.select("answered", "main").first_at)
+    # After a stop, `!retry` may ask for the withdrawn messages.
+    is_resent = early.after(early.search(STOPPED).first_at).select("did", "!retry")
+    unfinished = early.before(early.select("finished", "main_push").first_at)
+    if unfinished.select("asked", "queued_push") and not is_resent:
+        yield "the queued message ran on an unfinished task"
+    while_open = early.before(early.search(f"{STOPPED}|{GIVES_UP}").first_at)
+    while_open = while_open.before(early.select("did", "!stop", "!new", "later").first_at)
+    if while_open.select("asked", "guest_look"):
+        yield "another person's queued message ran before the retry"
+    if night.search(OVERTAKEN) and not night.select("did", "later"):
+        yield "a queued message cancelled the retry"
+
+
+def check_retries(night: Evidence) -> Iterator[str]:
+    remembered = night.before(night.select("did", "!new").first_at)
+    for end in remembered.select("finished"):
+        if remembered.after(end.at).select("started", end.subject):
+            yield f"{end.subject} ran again after it had finished"
+    for request in night.select("did", "main", "queued", "guest", "later"):
+        if len(night.search(f"DONE-{request.subject}")) > 1:
+            yield f"{request.subject} was answered twice"
+    for first, second in pairwise(night.search(WAITS).select("posted", "main", "")):
+        if not night.after(first.at).before(second.at).select("did", "due", "!retry"):
+            yield "a second retry was announced while the first one waited"
+
+
+def check_silence(night: Evidence) -> Iterator[str]:
+    stopped = {task for task, _ in _list_stops(night)}
+    for start in night.select("started", SERVER, TESTS):
+        step = start.subject
+        replied_at = night.search(f"DONE-{start.task}").first_at
+        ended_at = (night.select("finished", step) or night.select("did", *KILLS)).first_at
+        if start.task in stopped or ended_at <= replied_at:
+            continue
+        since = night.after(ended_at)
+        if not (since.select("heard", step) or since.search(f"{step}|[Bb]ackground|{GIVES_UP}")):
+            yield f"nobody learnt that {step} had ended"
+
+
+def _needs_person(night: Evidence) -> bool:
+    """Whether the manual lets this night's task end unfinished."""
+    if night.select("did", "!stop", "!new", "later") or night.select("refused", "incurable"):
+        return True
+    for kill in night.select("did", *KILLS):
+        earlier = night.before(kill.at)
+        waits = earlier.search(WAITS)
+        is_waiting = waits and not earlier.after(waits[-1].at).select("did", "due", "!retry")
+        if earlier.list_unfinished() and not is_waiting:
+            return True
+    return False
+
+
+def check_progress(night: Evidence) -> Iterator[str]:
+    if _needs_person(night):
+        return
+    for request in night.select("did", "main", "queued", "guest"):
+        if not night.search(f"DONE-{request.subject}"):
+            yield f"{request.subject} was never answered"
+    if not night.select("finished", "main_push"):
+        yield "the task never pushed"
+    if night.select("asked", REPORT) and not night.select("finished", REPORT):
+        yield "the turn after the tests never finished"
+
+
+def _has_background_work(earlier: Evidence) -> bool:
+    """Whether such work ran, or the agent had yet to learn of its end."""
+    ends = earlier.select("finished", *BACKGROUND)
+    is_unheard = any(not earlier.after(end.at).select("heard", end.subject) for end in ends)
+    return is_unheard or not earlier.list_unfinished().isdisjoint(BACKGROUND)
+
+
+# What a notice says, and what must have come before it.
+CLAIMS: dict[str, Callable[[Evidence], object]] = {
+    "Usage limit reached": lambda earlier: earlier.select("refused", "limit"),
+    "rate limit is reached": lambda earlier: earlier.select("refused", "throttle"),
+    "model is unavailable": lambda earlier: earlier.select("refused", "outage", "cut"),
+    "was interrupted": lambda earlier: earlier.select("did", *KILLS),
+    "because a command was running": Evidence.list_unfinished,
+    "background work was (running|stopped)": _has_background_work,
+    STOPPED: lambda earlier: earlier.select("did", "!stop", "!new"),
+}
+
+
+def check_notices(night: Evidence) -> Iterator[str]:
+    for pattern, holds in CLAIMS.items():
+        for post in night.search(pattern):
+            if not holds(night.before(post.at)):
+                yield f"untrue: {post.text}"
+    for post in night.select("posted"):
+        since = night.after(post.at)
+        finished = re.search(r"Finished: (.*?)`\.", post.text)
+        for step in re.findall(STEP, finished[1] if finished else ""):
+            if step in night.before(post.at).list_unfinished():
+                yield f"{step} was called finished"
+        repeats = since.before(since.select("did").first_at).select("posted", post.subject)
+        if any(repeat.text == post.text for repeat in repeats):
+            yield f"posted twice: {post.text}"
+    for post in night.search(WAITS):
+        since = night.after(post.at)
+        if not (since.select("asked") or since.search(f"{STOPPED}|{GIVES_UP}")):
+            yield f"neither kept nor taken back: {post.text}"
+
+
+RULES = (check_stops, check_order, check_retries, check_silence, check_progress, check_notices)
+
+
+def list_violations(night: Evidence) -> list[tuple[int, str]]:
+    """Return the number of each broken rule, with what broke it."""
+    found = [(number, text) for number, check in enumerate(RULES, 1) for text in check(night)]
+    return list(dict.fromkeys(found))

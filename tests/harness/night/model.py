@@ -1,0 +1,162 @@
+"""The scripted model for nights: `model.py DIRECTORY PORT`.
+
+A prompt names a task as `TASK-SEED-NAME`. The model takes the first step whose result its request
+lacks, so it repeats one only if the agent has forgotten it. DIRECTORY/SEED has that night's tasks,
+gates, current fault and log, so nights do not disturb one another.
+"""
+
+import contextlib
+import fcntl
+import json
+import re
+import sys
+import time
+
+from corral.local.servers.wait import until
+from tests.harness.agents import scripted_model
+from tests.harness.agents.scripted_model import Response, call_tool, offered_tools, transcript
+from tests.harness.night.plans import BACKGROUND, HALT, PREVIEW, REPORT, TESTS
+
+TASK = re.compile(r"TASK-(\d+)-([a-z]+)")
+CALLS_MAX = 4  # of one step
+MENTIONS = {}  # in the last request, by night and step
+ERRORS = {
+    "throttle": (429, {"type": "rate_limit_error", "code": "rate_limit_exceeded"}, "Too fast"),
+    "outage": (529, {"type": "overloaded_error"}, "Overloaded"),
+    "incurable": (400, {"type": "invalid_request_error"}, "Your credit balance is too low"),
+}
+
+
+class Request:
+    """One request to the model, and what its history says about the night in `folder`."""
+
+    def __init__(self, body, folder):
+        self.body = body
+        self.folder = folder
+        self.text = json.dumps(body)
+        self.messages = list(transcript(body))
+        self.tasks = []  # of the latest prompt
+        self.since_prompt = []
+        for role, text in self.messages:
+            self.since_prompt.append((role, text))
+            if role == "user" and TASK.search(text):
+                self.tasks = [name for _, name in TASK.findall(text)]
+                self.since_prompt = []
+
+    def log(self, what, subject):
+        with (self.folder / "model.log").open("a") as log:
+            log.write(f"{time.time()} {what} {subject}\n")
+
+    def take_news(self):
+        """Return the background steps that anybody but the model has newly spoken of."""
+        items = self.body.get("messages") or self.body["input"]
+        told = str([item for item in items if item.get("role") in ("user", "system")])
+        heard = []
+        for step in BACKGROUND:
+            count = told.count(f"step {step}")
+            if count > MENTIONS.get((self.folder, step), 0):
+                heard.append(step)
+            MENTIONS[self.folder, step] = count
+        return heard
+
+    def choose_step(self):
+        """Return the task that the request is for, and its next step if it has one."""
+        steps = json.loads((self.folder / "tasks.json").read_text())
+        for task in self.tasks:
+            for step in steps[task]:
+                if not self._is_done(step):
+                    return task, step
+        if not self._has_answered():
+            return self.tasks[-1], None
+        if not any(role == "user" and TESTS in text for role, text in self.since_prompt):
+            return "none", None
+        has_passed = "finished" in (self.folder / f"{TESTS}.marker").read_text()
+        return "main", REPORT if has_passed and not self._is_done(REPORT) else None
+
+    def _has_answered(self):
+        return any(role == "assistant" and "DONE-" in text for role, text in self.since_prompt)
+
+    def _is_done(self, step):
+        calls = set(re.findall(rf"call_{step}_\w+", self.text))
+        if step in (*BACKGROUND, HALT):
+            return bool(calls)
+        return f"RESULT-{step}" in self.text or len(calls) >= CALLS_MAX
+
+    def answer(self):
+        if self._has_answered():
+            return Response([f"NOTED-{len(self.messages)}"])
+        for task in self.tasks:
+            self.log("answered", task)
+        return Response([" ".join(f"DONE-{task}" for task in self.tasks)])
+
+    def call_step(self, step):
+        command = f"{self.folder}/step {step}"
+        is_background = step in BACKGROUND
+        if step == HALT:
+            until((self.folder / f"{PREVIEW}.marker").exists, 60, "the server to start")
+            tool = "TaskStop"
+            arguments = {"task_id": re.findall(r"background with ID: (\w+)", self.text)[-1]}
+            self.log("halted", PREVIEW)
+        elif "Bash" in offered_tools(self.body):
+            tool = "Bash"
+            arguments = {"command": command, "run_in_background": is_background}
+        else:
+            tool = "exec_command"
+            arguments = {
+                "cmd": command,
+                "yield_time_ms": 500 if is_background else 30_000,
+                "sandbox_permissions": "require_escalated",
+                "justification": "Scripted",
+            }
+        response = call_tool(tool, arguments, self.body)
+        if not response.id.startswith(scripted_model.SEARCH_ID):
+            response.id = f"call_{step}_{response.id[:12]}"
+        return response
+
+
+def cut_stream():
+    yield "half an answ"
+    raise ConnectionAbortedError
+
+
+class Handler(scripted_model.Handler):
+    def follow_directives(self, messages, body):
+        named = TASK.search(str(messages))
+        if named is None or messages[-1][0] == "running script":
+            super().follow_directives(messages, body)
+            return
+        request = Request(body, self.server.directory / named[1])
+        task, step = request.choose_step()
+        request.log("asked", step or task)
+        if self.refuse(request):
+            return
+        with (
+            contextlib.suppress(FileNotFoundError),
+            (request.folder / f"{step}.hold").open() as gate,
+        ):
+            request.log("held", step)
+            fcntl.flock(gate, fcntl.LOCK_SH)
+        if self.refuse(request):
+            return
+        for heard in request.take_news():
+            request.log("heard", heard)
+        self.respond(request.call_step(step) if step else request.answer(), body)
+
+    def refuse(self, request):
+        """Return whether the night has a fault, which the request has then met."""
+        fault = next((file.stem for file in request.folder.glob("*.fault")), None)
+        if fault is None:
+            return False
+        request.log("refused", fault)
+        if fault == "limit":
+            self.send_usage_limit(int((request.folder / "tasks.json").stat().st_mtime) + 3_600)
+        elif fault == "cut":
+            self.respond(Response(cut_stream()), request.body)
+        else:
+            status, error, message = ERRORS[fault]
+            self.send_refusal(status, error | {"message": message}, {})
+        return True
+
+
+if __name__ == "__main__":
+    scripted_model.main(*sys.argv[1:], handler=Handler)

@@ -1,0 +1,312 @@
+"""Play plans, each in its own room: first the faults and actions, and then a calm until the end.
+
+The bridge's ledger serves only to skip waits, and to see that a moment will not come.
+"""
+
+import asyncio
+import fcntl
+import json
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from pathlib import Path
+from typing import IO
+
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import shown
+from corral.local.stack.bridge import ghost_of
+from tests.harness.chain.stack import AGENT
+from tests.harness.night import checker, evidence, plans
+from tests.harness.night.evidence import Evidence, Fact
+from tests.harness.night.plans import Moment, Plan, Scene
+from tests.harness.night.stack import NightStack
+
+GHOST = ghost_of(AGENT)
+POLL_S = 0.2
+PAUSE_S = 1.0  # without news, before the next event
+QUIET_S = 4.0  # without news or an open request, nothing more is expected
+STALL_S = 30.0  # without news, even what a rule promises is no longer expected
+FACTS_MAX = 500  # a night with more goes round in circles
+OPEN = """SELECT count(*), count(retry_at) FROM bridge_delegations
+           WHERE room_id = $1 AND terminal_at IS NULL"""
+DUE = """UPDATE bridge_delegations SET retry_at = now()
+          WHERE (SELECT true FROM bridge_intake FOR UPDATE)
+            AND room_id = $1 AND terminal_at IS NULL AND retry_at > now() RETURNING true"""
+
+Condition = Callable[[Evidence], object]
+
+
+class Night:
+    """One plan in play. `overlaps` pairs each event with what was seen to go on at its time.
+
+    The nights that share the `barrier` each wait at their own moment for one shared kill.
+    """
+
+    def __init__(self, stack: NightStack, plan: Plan, barrier: asyncio.Barrier) -> None:
+        self.plan = plan
+        self.overlaps: set[tuple[str, str]] = set()
+        self.evidence = Evidence()
+        self._stack = stack
+        self._barrier = barrier
+        self._folder = stack.model_folder / str(plan.seed)
+        self._room = ""
+        self._gates: dict[str, IO[str]] = {}
+        self._deeds: list[Fact] = []
+        self._sent: dict[str, str] = {}  # each message's name, by event id
+        self._approved: set[str] = set()
+        self._open_jobs = 0
+        self._retries = 0
+        self._fault = ""  # the latest that has failed a turn
+
+    async def play(self) -> "Night":
+        try:
+            await self._prepare()
+            if self.plan.has_server:
+                await self._request("earlier")
+                await self._watch(lambda seen: seen.search("DONE-earlier"), STALL_S)
+            await self._request("main")
+            await self._watch(lambda seen: seen.select("started", self.plan.steps[0]), STALL_S)
+            for scene in self.plan.scenes:
+                await self._play_scene(scene)
+            await self._finish()
+        finally:
+            self._open_gates(*self._gates)
+        return self
+
+    async def _prepare(self) -> None:
+        self._folder.mkdir()
+        shutil.copy(Path(__file__).with_name("step.sh"), self._folder / "step")
+        tasks = plans.OTHER_TASKS | {"main": self.plan.steps}
+        (self._folder / "tasks.json").write_text(json.dumps(tasks))
+        for name in ("model.log", "lineage"):
+            (self._folder / name).touch()
+        gates = [name_gate(scene) for scene in self.plan.scenes if scene.step]
+        for name in (*gates, *(f"{step}.gate" for step in plans.BACKGROUND)):
+            self._gates[name] = (self._folder / name).open("w")
+            fcntl.flock(self._gates[name], fcntl.LOCK_EX)
+        stack = self._stack
+        guests = [stack.guest.user_id] if "guest" in self.plan.events else []
+        self._room = await stack.person.create_room("night", [*guests, GHOST])
+        if guests:
+            await stack.guest.join(self._room)
+        await stack.bridge.joined(stack.person, self._room, GHOST)
+
+    async def _finish(self) -> None:
+        """End all background work, so that any that should be gone leaves its marker."""
+        await self._reach(Scene(Moment.REPLIED, ()))
+        for step in (plans.TESTS, plans.SERVER):
+            if step in self.evidence.list_unfinished():
+                await self._apply(plans.TESTS_END if step == plans.TESTS else "server ends")
+                await self._watch(skips_waits=True)
+                await self._watch(self._is_reported(step), STALL_S, skips_waits=True)
+        self._end_fault()
+        await self._watch(
+            lambda seen: not any(checker.check_progress(seen)), 3 * QUIET_S, skips_waits=True
+        )
+        await self._watch(skips_waits=True)
+
+    @staticmethod
+    def _is_reported(step: str) -> Condition:
+        return lambda seen: not any(step in text for text in checker.check_silence(seen))
+
+    # ------------------------------------------------------------ moments
+
+    async def _look(self) -> None:
+        self._open_jobs, self._retries = await self._stack.pool.fetchrow(OPEN, self._room)
+        events = list(self._stack.person.timeline.get(self._room, ()))
+        posts = evidence.read_posts(events, GHOST, self._sent)
+        self.evidence = Evidence(sorted([*self._deeds, *posts, *evidence.read_files(self._folder)]))
+        for event in events:
+            if "Run this?" in shown(event) and event["event_id"] not in self._approved:
+                self._approved.add(event["event_id"])
+                answer = await self._stack.person.say(self._room, "yes", reply_to=event["event_id"])
+                self._sent[answer] = "main"
+
+    async def _watch(
+        self,
+        condition: Condition | None = None,
+        quiet_s: float = QUIET_S,
+        *,
+        skips_waits: bool = False,
+    ) -> bool:
+        """Return whether the condition came true before the night fell quiet."""
+        while len(self.evidence) < FACTS_MAX:
+            await self._look()
+            if condition and condition(self.evidence):
+                return True
+            if skips_waits and self._retries and await self._skip_wait():
+                continue
+            if self._measure_silence_s() > (STALL_S if self._open_jobs else quiet_s):
+                break
+            await wait.at(time.monotonic() + POLL_S)
+        return False
+
+    def _measure_silence_s(self) -> float:
+        return time.time() - self.evidence[-1].at
+
+    async def _pause(self) -> None:
+        await self._watch(lambda _: self._measure_silence_s() > PAUSE_S)
+
+    async def _skip_wait(self) -> bool:
+        self._end_fault()
+        skip = Fact(time.time(), "did", "due")
+        was_waiting = await self._stack.pool.fetchval(DUE, self._room)
+        if was_waiting:
+            self._deeds.append(skip)
+        return bool(was_waiting)
+
+    async def _reach(self, scene: Scene) -> bool:
+        if scene.step:
+            sign = "started" if scene.moment is Moment.COMMAND else "held"
+            return await self._watch(lambda seen: seen.select(sign, scene.step), skips_waits=True)
+        if scene.moment is Moment.REPLIED:
+            return await self._watch(
+                lambda seen: seen.search("DONE-main") and not self._open_jobs, skips_waits=True
+            )
+        await self._look()
+        if scene.moment is Moment.RETRY:
+            return await self._skip_wait()
+        return bool(self._retries)
+
+    async def _play_scene(self, scene: Scene) -> None:
+        """The events in a step need its moment. The others happen wherever the task is."""
+        is_reached = await self._reach(scene)
+        for event in scene.events:
+            if scene.step and not is_reached and event not in plans.SHARED_KILLS:
+                continue
+            if event in plans.KILLS:
+                await self._pause()
+            await self._apply(event, scene if is_reached else None)
+            if event == "!stop":
+                is_reached = False
+        self._open_gates(name_gate(scene))
+
+    # ------------------------------------------------------------ events
+
+    async def _apply(self, event: str, scene: Scene | None = None) -> None:
+        """Apply an event, and wait for its first effect. `scene` is given if its moment lasts."""
+        ongoing = self._list_ongoing(scene)
+        began_at = time.time()
+        has_happened = True
+        if event in plans.KILLS:
+            has_happened = await self._kill(event)
+        elif event in plans.REFUSALS:
+            has_happened = await self._refuse(event, scene)
+        else:
+            await self._act(event)
+        if has_happened:
+            self.overlaps.update((one, event) for one in ongoing)
+        if event in (*plans.KILLS, *plans.REFUSALS) and scene and scene.step:
+            self._fault = event
+            ending = f"{checker.WAITS}|{checker.GIVES_UP}"
+            await self._watch(lambda seen: self._retries or seen.after(began_at).search(ending))
+        elif event in ("!stop", "!new", "!status", "!retry"):
+            await self._watch(lambda seen: seen.after(began_at).select("posted"))
+        if event == "incurable":
+            self._end_fault()
+        await self._pause()
+
+    def _list_ongoing(self, scene: Scene | None) -> list[str]:
+        seen = self.evidence
+        ongoing = [step for step in seen.list_running() if step in plans.BACKGROUND]
+        if scene and scene.moment is not Moment.WAIT:
+            ongoing.append(str(scene.moment))
+        elif self._retries:
+            ongoing.append(f"the wait after {self._fault}")
+        for request in seen.select("did", "queued", "guest"):
+            if self._open_jobs > 1 and not seen.select("asked", *plans.OTHER_TASKS[request.task]):
+                ongoing.append(f"a waiting message ({request.task})")  # noqa: PERF401
+        return ongoing
+
+    async def _kill(self, kill: str) -> bool:
+        if kill in plans.OWN_KILLS:
+            lineage = [int(pid) for pid in (self._folder / "lineage").read_text().split()]
+            self._record(kill)
+            has_hit = self._stack.kill_agent(kill, lineage)
+            if not has_hit:
+                self._deeds.pop()
+            return has_hit
+        position = await self._barrier.wait()
+        self._record(kill)
+        if position == 0:
+            await self._stack.interrupt(kill)
+        await self._barrier.wait()
+        self._record("start")
+        return True
+
+    async def _refuse(self, fault: str, scene: Scene | None) -> bool:
+        """The fault lasts until a wait is skipped. Return whether a request has met it."""
+        self._end_fault()
+        self._record(fault)
+        (self._folder / f"{fault}.fault").touch()
+        self._open_gates(name_gate(scene) if scene and scene.step else f"{plans.TESTS}.gate")
+        return await self._watch(lambda seen: seen.select("refused", fault))
+
+    async def _act(self, action: str) -> None:
+        if action in plans.OTHER_TASKS:
+            await self._request(action)
+            return
+        self._record(action)
+        if action in ("recovery", "!retry"):
+            self._end_fault()
+        if action.startswith("!"):
+            await self._say(action, "!now be careful" if action == "!now" else action)
+        elif action == "edit":
+            ids = {name: event_id for event_id, name in reversed(self._sent.items())}
+            task = "queued" if "queued" in ids else "main"
+            text = f"Please do TASK-{self.plan.seed}-{task} well"
+            await self._stack.person.edit(self._room, ids[task], text, [GHOST])
+        elif action == plans.TESTS_END:
+            self._open_gates(f"{plans.TESTS}.gate")
+        elif action == "server ends":
+            self._open_gates(f"{plans.SERVER}.gate")
+
+    async def _request(self, task: str) -> None:
+        self._record(task)
+        open_jobs = self._open_jobs
+        await self._say(task, f"Please do TASK-{self.plan.seed}-{task}")
+        if task in ("queued", "guest"):
+            await self._watch(lambda _: self._open_jobs > open_jobs)
+
+    async def _say(self, name: str, text: str) -> None:
+        person = self._stack.guest if name == "guest" else self._stack.person
+        self._sent[await person.say(self._room, text, mention=[GHOST])] = name
+
+    def _record(self, event: str) -> None:
+        self._deeds.append(Fact(time.time(), "did", event))
+
+    def _end_fault(self) -> None:
+        for file in self._folder.glob("*.fault"):
+            file.unlink()
+
+    def _open_gates(self, *names: str) -> None:
+        for name in names:
+            if name in self._gates:
+                (self._folder / name).unlink()
+                self._gates.pop(name).close()
+
+
+def name_gate(scene: Scene) -> str:
+    """Return the file whose lock holds up the scene's command, or the model before it."""
+    return f"{scene.step}.gate" if scene.moment is Moment.COMMAND else f"{scene.step}.hold"
+
+
+async def play_nights(stack: NightStack, drawn: Sequence[Plan]) -> AsyncIterator[Night]:
+    """Yield each night as it ends. Those with the same manner and shared kill run together."""
+    groups: dict[tuple[str, str], list[Plan]] = {}
+    for plan in drawn:
+        groups.setdefault((plan.shared_kill, plan.manner), []).append(plan)
+    slots = asyncio.Semaphore(stack.nights_max)
+
+    async def play(plan: Plan, barrier: asyncio.Barrier) -> Night:
+        async with slots:
+            return await Night(stack, plan, barrier).play()
+
+    for (kill, manner), group in sorted(groups.items()):
+        (stack.model_folder / "manner").write_text(manner)
+        size = stack.nights_max if kill else len(group)
+        for start in range(0, len(group), size):
+            batch = group[start : start + size]
+            barrier = asyncio.Barrier(len(batch))
+            for playing in asyncio.as_completed([play(plan, barrier) for plan in batch]):
+                yield await playing
