@@ -68,8 +68,7 @@ class Evidence(list[Fact]):
 
     def format_lines(self) -> Iterator[str]:
         for fact in self:
-            text = " ".join(fact.text.split())
-            yield f"{fact.at - self.first_at:6.2f} {fact.what} {fact.subject} {text}".rstrip()
+            yield f"{fact.at - self.first_at:6.2f} {fact.what} {fact.subject} {fact.text}".rstrip()
 
 
 def read_files(folder: Path) -> Iterator[Fact]:
@@ -95,5 +94,6 @@ def read_posts(events: Iterable[Event], ghost: str, sent: Mapping[str, str]) -> 
         target = replies_to(event) or content.get("m.relates_to", {}).get("event_id")
         subject = subjects.get(target, "")
         subjects[event["event_id"]] = subject
-        if "corral.partial" not in content and not shown(event).startswith(("Working", "Waiting")):
-            yield Fact(event["origin_server_ts"] / 1000, "posted", subject, shown(event))
+        text = " ".join(shown(event).split())
+        if "corral.partial" not in content and not text.startswith(("Working", "Waiting")):
+            yield Fact(event["origin_server_ts"] / 1000, "posted", subject, text)

@@ -9,6 +9,7 @@ import contextlib
 import fcntl
 import json
 import re
+import select
 import sys
 import time
 
@@ -136,7 +137,8 @@ class Handler(scripted_model.Handler):
         ):
             request.log("held", step)
             fcntl.flock(gate, fcntl.LOCK_SH)
-        if self.refuse(request):
+        has_hung_up, _, _ = select.select([self.connection], [], [], 0)
+        if has_hung_up or self.refuse(request):
             return
         for heard in request.take_news():
             request.log("heard", heard)
