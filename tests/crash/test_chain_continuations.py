@@ -57,6 +57,8 @@ async def test_a_failure_has_one_continuation_whatever_is_killed(chain, room, se
     )
     await until_true(gate.with_name(f"{gate.name}-0").exists, PATIENCE_S, "the first call")
     await until_true(lambda: list(chain.base.rglob("*.settled.txt")), PATIENCE_S, "its end")
+    queued = await room.ask(f"{gate.name}-push")
+    await until_async(lambda: chain.jobs(queued), PATIENCE_S, "the queued message")
     await chain.arm(BRIDGE, f"{BEFORE_DUE[number]}:1")
     victims = [RUNNER, *rng.sample([DAEMON, GATEWAY], rng.randrange(3))]
     for name in victims:
@@ -72,13 +74,16 @@ async def test_a_failure_has_one_continuation_whatever_is_killed(chain, room, se
     await chain.arm(BRIDGE, f"{WHEN_DUE[number]}:1")  # a kill while it waits, and one when due
     await query(chain, DUE)
     await chain.killed(BRIDGE)
+    assert chain.count_inputs(f"{gate.name}-push") == 0
     if rng.random() < 0.5:  # a manual retry races it
         await room.ask("!retry", reply_to=notice["event_id"])
     await chain.start(BRIDGE)
     await room.final("all done")
+    await room.final(f"{gate.name}-push")
     idle = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
     await until_async(lambda: query(chain, idle), PATIENCE_S, "every job to end")
     assert chain.count_inputs(f"{gate.name}-0") == 2
+    assert chain.count_inputs(f"{gate.name}-push") == 1
     assert len(room.posts("I will continue")) == 1
 
 

@@ -217,6 +217,23 @@ async def test_a_stop_of_a_request_ends_its_subagent_and_spares_a_server(chain, 
     assert not (chain.lab.work / "next.ticks").exists()
 
 
+async def test_a_task_that_is_stopped_at_a_limit_stays_stopped(chain, chat):
+    await chat.ask(in_background(chain.agent, "./job site") + " THEN{{one}}")
+    await chat.final("one")
+    await chat.ask(in_background(chain.agent, "./job checks") + " NEXT RUN{{./job gate}}")
+    await chain.wait_for_job("gate")
+    with chain.lab.usage_limit(time.time() + 3600):
+        (chain.lab.work / "gate.go").touch()
+        await chat.final("I will continue at")
+    requests = chain.lab.count_requests()
+    await chat.ask("!stop")
+    assert "site" not in (await chat.final("Ended: the command `./job checks`"))["body"]
+    await at(time.monotonic() + STILL_S)
+    assert "./job site" in await chat.command("!status")
+    assert chain.lab.count_requests() == requests
+    assert await chat.command("!stop") == "Ended: the command `./job site`."
+
+
 async def test_a_subagents_usage_limit_is_a_failure(chain, chat):
     earlier = len(chain.lab.tool_results())
     await chat.ask(in_subagent(chain.agent, "./job limited") + " THEN{{I will push}}")

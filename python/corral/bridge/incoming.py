@@ -95,6 +95,7 @@ class Mention:
     steers: bool = False  # it is meant for its sender's running turn
     # The text that was last parsed, and the result.
     last_parse: tuple[str, Parsed] | None = field(default=None, compare=False, repr=False)
+    unsent: tuple["Mention", ...] = ()  # of a retry: the messages that run after it
 
     @property
     def parsed(self) -> Parsed:
@@ -243,6 +244,7 @@ class NoticeKind(StrEnum):
     END_LOOPS = "end_loops"  # after NEW or GUEST
     OVER_BUDGET = "over_budget"
     ACCESS_LOST = "access_lost"
+    TASK_STOPPED = "task_stopped"
 
 
 RETRY_CONFIRMATIONS: Final = (NoticeKind.RETRY, NoticeKind.RETRY_PARTIAL)

@@ -59,6 +59,7 @@ class TaskView:
     todo: Todo | None = None
     reports_progress: bool | None = None  # None: the agent does not say
     own_turns: int = 0  # of late output: the turns that its agent has started by itself
+    auto_continue: bool = False  # the agent says that it has this setting
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,7 +41,7 @@ from corral.runner.protocol.plan import (
 )
 from corral.runner.replies.outcome import FOLDER_MISSING
 from corral.runner.replies.redaction import Secrets
-from corral.runner.runs.exec_run import EchoRun, ExecRun
+from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun
 from corral.runner.runs.transcriber import Transcriber
 from corral.runner.runs.voice_run import VoiceRun
 from corral.runner.runs.wake import TamqRun
@@ -85,9 +85,11 @@ def _has_own_run(request: PrepareRequest) -> bool:
     return request.order.last_command in _OWN_RUNS and request.approval in (None, STEER_ID)
 
 
-def _reply_at_once(text: bytes, on_over: Callable[[], None]) -> EchoRun:
+def _reply_at_once(
+    text: bytes, on_over: Callable[[], None], kind: type[EchoRun] = EchoRun
+) -> EchoRun:
     rules = OutputRules(envelope=False, reply_max_bytes=len(text))
-    return EchoRun(EchoPlan(rules), text, on_over)
+    return kind(EchoPlan(rules), text, on_over)
 
 
 class RefusedError(Exception):
@@ -296,7 +298,7 @@ class Starter:
         desk = self._desks.get(request.source)
         if refusal := self._refuse_continuation(request):
             self._store.save(record)
-            return Started(_reply_at_once(refusal.encode(), on_over), record)
+            return Started(_reply_at_once(refusal.encode(), on_over, RefusedRun), record)
         if run := self._start_work_query(request, on_over):
             self._store.save(record)
             return Started(run, record)

@@ -158,6 +158,7 @@ def parse_task(
         todo=facts.todo,
         reports_progress=facts.reports_progress,
         own_turns=facts.own_turns or 0,
+        auto_continue=bool(facts.auto_continue),
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
     return _apply_history(snapshot, message, history, joining)

@@ -313,6 +313,10 @@ async def repeat_jobs(
             if joined is None:
                 break
             request = joined
+    for job in await batch.store.read_unsent([job_ids[0], *request.retry_with]):
+        message = await repeat_job(batch, command, job, asked_ms)
+        if isinstance(message, Mention):
+            request.unsent += (message,)
     return request
 
 

@@ -26,6 +26,7 @@ from corral.bridge.ledger import (
     budgets,
     conversations,
     kinds,
+    parked,
     snapshot,
     steering,
 )
@@ -275,7 +276,8 @@ class LedgerAdmission:
         """Lock the jobs whose state the plan relies on. If one has moved on, plan again."""
         asking = {new.job_id for new in plan.controls if new.kind is ControlKind.CONTINUATION}
         stopping = {new.job_id for new in plan.controls if new.kind is ControlKind.CANCEL}
-        expected = {"still_asking": asking, "still_waiting": plan.waiting, "still_open": stopping}
+        # A job is locked before those that wait behind it, as when its worker ends it.
+        expected = {"still_asking": asking, "still_open": stopping, "still_waiting": plan.waiting}
         for statement, jobs in expected.items():
             if jobs and len(await connection.fetch(SQL[statement], list(jobs))) != len(jobs):
                 return False
@@ -299,6 +301,9 @@ class LedgerAdmission:
                 await steering.mark_request(connection, job.job_id, job.mention)
         redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
         redacted += await self._write_redactions(connection, plan.redacted_in_retry)
+        await parked.park_delayed(connection, plan.delayed)
+        if plan.canceled:
+            await parked.settle_messages(connection)
         await budgets.limit_notices(connection, plan.windowed, self._limits.budgets)
         return redacted
 

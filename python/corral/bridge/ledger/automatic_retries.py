@@ -10,7 +10,7 @@ from corral.bridge.chat.retry_policy import LATE, Event
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
-from corral.bridge.ledger import kinds
+from corral.bridge.ledger import kinds, parked
 from corral.core.chat.commands import COMMANDS
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
@@ -33,11 +33,18 @@ _BECAUSE: Final = {
 
 
 async def read_prospects(
-    job_id: str, cause: Event, connection: Connection
+    job_id: str, cause: Event, connection: Connection, failed_ms: int | None = None
 ) -> tuple[timedelta, str | None]:
     """Return the age of a failing job's request, and what speaks against its retry."""
-    row = await connection.fetchrow(_PROSPECTS, _MOVING, NO_REQUESTS, job_id, cause is Event.KILL)
+    row = await connection.fetchrow(
+        _PROSPECTS, _MOVING, NO_REQUESTS, job_id, cause is Event.KILL, failed_ms
+    )
     return row["age"], _BECAUSE.get(row["obstacle"])
+
+
+async def has_retry(first_job: str, ghost: str, connection: Connection) -> bool:
+    """Whether a retry of this task is planned, waits or runs."""
+    return bool(await connection.fetchval(SQL["has_retry"], first_job, ghost))
 
 
 async def store(failed_id: str, due_at: datetime, connection: Connection) -> None:
@@ -76,16 +83,19 @@ async def drop_obsolete(connection: Connection) -> list[Any]:
             await give_up(connection, row, _BECAUSE[obstacle])
         else:
             await _cancel(connection, row, _BECAUSE[obstacle])
+    await parked.settle_messages(connection)
     return waiting
 
 
 async def give_up(connection: Connection, retry: Any, because: str) -> None:
     """End a waiting retry that no person has cancelled. Its failure now concerns the operator."""
-    await _cancel(connection, retry, because)
+    await _cancel(connection, retry, because, notify=True)
     await connection.execute(SQL["reopen_failure"], retry["failed_job"])
 
 
-async def _cancel(connection: Connection, retry: Any, because: str) -> None:
+async def _cancel(
+    connection: Connection, retry: Any, because: str, *, notify: bool = False
+) -> None:
     job_id = retry["job_id"]
     text = (
         f"I will not continue your request, because {because}. "
@@ -93,7 +103,9 @@ async def _cancel(connection: Connection, retry: Any, because: str) -> None:
     )
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, job_id, retry["ghost"])
     await connection.execute(SQL["end"], job_id, Reason.CANCELED, because)
-    await connection.execute(SQL["add_notice"], job_id, notice_id, text, [retry["failed_job"]])
+    await connection.execute(
+        SQL["add_notice"], job_id, notice_id, text, [retry["failed_job"]], notify
+    )
 
 
 async def enqueue(connection: Connection, retries: Sequence[Any], request: Mention) -> None:
@@ -114,7 +126,7 @@ async def drop_follow_up(connection: Connection, job_id: str, event_id: str) -> 
     await connection.execute(SQL["drop_follow_up"], job_id, event_id)
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, event_id, job_id)
     text = "When I continue, I will leave out the message that you have withdrawn."
-    await connection.execute(SQL["add_notice"], job_id, notice_id, text, [])
+    await connection.execute(SQL["add_notice"], job_id, notice_id, text, [], False)
 
 
 async def accept_edit(connection: Connection, message: Mention) -> bool:

@@ -108,6 +108,10 @@ class Job:
     continuations: int = 0
     start_by_ms: int | None = None
     summary: Summary = field(default_factory=Summary)  # the kind of its message, and its commands
+    only_shows: bool = False
+    caused_by: str | None = None
+    holds_queue: bool = False  # see sql/parked.sql
+    queued_behind: str | None = None
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
@@ -129,6 +133,11 @@ class Job:
     def call_open(self) -> bool:
         """Whether the latest attempt was possibly sent."""
         return self.state is State.A2A_PREPARED and self.attempts > self.never_left
+
+    @property
+    def first_job(self) -> str:
+        """The name of its task, as `bridge_first_job` gives it."""
+        return self.caused_by or self.retry_of or self.job_id
 
     @property
     def rules(self) -> OriginRules:

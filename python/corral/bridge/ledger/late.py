@@ -52,8 +52,11 @@ async def admit_task(
             [verdict] = await unprompted.admit(connection, [job], limits)
             if verdict.refusal:
                 return Result.DEFERRED
-            if verdict.stored and task.after_reply and place["followed"]:
-                await connection.execute(SQL["set_after_job"], job.job_id, place["job_id"])
+            if verdict.stored and place["followed"]:
+                after_job = place["job_id"] if task.after_reply else None
+                await connection.execute(
+                    SQL["set_followed"], job.job_id, after_job, place["first_job"]
+                )
             await connection.execute(SQL["advance"], ghost, task.cursor)
     crashpoint(crashpoints.LATE_ADMITTED)
     unprompted.log_verdicts([verdict])

@@ -142,6 +142,14 @@ class LeasedJob:
         if cost > self.job.cost:
             await self.change("spent", cost)
 
+    async def hold_queue(self) -> None:
+        """Have the messages behind the job parked if it ends unfinished."""
+        await self.change("hold_queue")
+
+    async def record_cause(self, first_job: str) -> None:
+        """Name the task whose work has caused this turn of the agent's own."""
+        await self.change("caused_by", first_job)
+
     async def record_poll(self, *, has_news: bool = False) -> None:
         await self.change("polled", has_news)
 

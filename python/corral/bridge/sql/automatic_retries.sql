@@ -5,7 +5,7 @@
 
 -- name: obstacles
 -- A common table expression: what speaks against retrying each job of `failed`, if anything.
--- That has `job_id`, `is_kill` and the conversation's `key`.
+-- That has `job_id`, `is_kill`, `failed_at` and the conversation's `key`.
 -- $1: the commands that leave a conversation's session. $2: the reasons of jobs that were no request.
 obstacles AS (
     SELECT d.job_id, later.is_undecided, CASE
@@ -14,20 +14,38 @@ obstacles AS (
                       WHERE s.retry_job IS NOT NULL AND s.state <> 'ended'
                         AND d.job_id = ANY (s.retry_job || s.retry_with)) THEN 'retried'
         WHEN d.canceled_by IS NOT NULL THEN 'stopped'
+        WHEN d.origin = 'late' AND (
+                 -- A person's last word on its task was a stop, and no request or `!retry`.
+                 (SELECT t.canceled_by IS NOT NULL AND t.reason IS DISTINCT FROM 'answered'
+                    FROM bridge_delegations AS t
+                   WHERE bridge_first_job(t) = d.caused_by AND t.ghost = d.ghost
+                     AND (t.origin <> 'late' AND t.start_by_ms IS NULL
+                          OR t.canceled_by IS NOT NULL AND (t.origin <> 'late' OR t.holds_queue))
+                   ORDER BY t.seq DESC LIMIT 1)
+                 -- Or a stop has found no request, because the failure was still on its way.
+                 OR EXISTS (SELECT FROM bridge_room_notices AS n
+                             WHERE n.kind = 'nothing_to_cancel' AND n.created_at > failed.failed_at
+                               AND n.sender = d.sender AND (n.any_agent OR n.ghost = d.ghost)
+                               AND coalesce(n.context_key, n.room_id) = failed.key)) THEN 'stopped'
         WHEN d.created_at < (SELECT restored_at FROM bridge_storage) THEN 'restored'
         WHEN strpos(failed.key, E'\n') > 0 OR later.moves THEN 'moved'
         WHEN later.overtakes THEN 'overtaken'
         END AS obstacle
       FROM failed JOIN bridge_delegations AS d USING (job_id),
            LATERAL (
-               SELECT bool_or(l.commands && $1::text[] AND NOT l.only_shows) AS moves,
+               SELECT bool_or(l.commands && $1::text[] AND NOT (l.only_shows OR was_queued)) AS moves,
                       -- A request that is still open may yet fail at the same limit or outage.
-                      bool_or(is_request AND l.terminal_at IS NULL) AS is_undecided,
-                      bool_or(is_request AND (is_kill OR l.reason IS NOT NULL AND NOT (
+                      bool_or(is_request AND l.terminal_at IS NULL
+                              AND l.wait_cause IS DISTINCT FROM 'parked') AS is_undecided,
+                      bool_or(is_request AND NOT was_queued AND (is_kill OR l.reason IS NOT NULL AND NOT (
                           l.failed_early AND l.continue_at IS NOT NULL))) AS overtakes
                  FROM bridge_delegations AS l,
                       LATERAL (SELECT l.origin = 'message' AND NOT (l.is_command OR l.only_shows)
-                                      AS is_request) AS kind
+                                      AS is_request,
+                                      -- It was parked, or will be when the failing job ends.
+                                      l.queued_behind IS NOT NULL
+                                      OR d.terminal_at IS NULL AND l.state = 'pending'
+                                      AS was_queued) AS kind
                 WHERE l.seq > d.seq AND l.ghost = d.ghost AND l.origin <> 'late'
                   AND coalesce(l.context_key, l.room_id) IN (failed.key, failed.moved_to)
                   AND l.start_by_ms IS NULL AND (l.reason IS NULL OR l.reason <> ALL ($2::text[]))
@@ -37,9 +55,10 @@ obstacles AS (
 )
 
 -- name: one_job
--- The job $3, which is failing now. $4: at a kill.
+-- The job $3, which is failing now. $4: at a kill. $5: the Unix time of that.
 failed AS (
-    SELECT job_id, $4::boolean AS is_kill, bridge_conversation_key(d) AS key, moved_to
+    SELECT job_id, $4::boolean AS is_kill, bridge_conversation_key(d) AS key, moved_to,
+           to_timestamp($5::bigint / 1000.0) AS failed_at
       FROM bridge_delegations AS d WHERE job_id = $3
 )
 
@@ -47,10 +66,21 @@ failed AS (
 SELECT obstacle, statement_timestamp() - bridge_requested_at(d) AS age
   FROM obstacles JOIN bridge_delegations AS d USING (job_id);
 
+-- name: has_retry
+-- Whether the task $1 of agent $2 has a retry that is planned, waits or runs.
+SELECT EXISTS (
+    SELECT FROM bridge_delegations AS d
+     WHERE terminal_at IS NULL AND bridge_first_job(d) = $1 AND ghost = $2 AND canceled_by IS NULL
+       AND (continue_at IS NOT NULL OR retry_of IS NOT NULL AND state <> 'reply_pending')
+    UNION ALL
+    SELECT FROM bridge_schedules AS s JOIN bridge_delegations AS d ON d.job_id = s.retry_job
+     WHERE s.state = 'active' AND bridge_first_job(d) = $1 AND d.ghost = $2);
+
 -- name: stored_jobs
 failed AS (
     SELECT failed_job AS job_id, retry_history[cardinality(retry_history)] = 'kill' AS is_kill,
-           bridge_conversation_key(d) AS key, moved_to
+           bridge_conversation_key(d) AS key, moved_to,
+           (SELECT created_at FROM bridge_delegations WHERE job_id = d.failed_job) AS failed_at
       FROM bridge_delegations AS d WHERE terminal_at IS NULL AND retry_at IS NOT NULL
 )
 
@@ -58,9 +88,16 @@ failed AS (
 -- A conversation's retries run one at a time, in the order of their requests, because each may fail
 -- and wait again. One may be $3 late, not counting the time that it waits for those.
 SELECT w.*, bridge_conversation_key(w) AS key, f.failed_early,
+       EXISTS (SELECT FROM bridge_delegations
+                WHERE terminal_at IS NULL AND queued_behind = f.job_id) AS has_parked,
        is_next AND w.retry_at <= statement_timestamp() AS is_due,
        coalesce(obstacle, CASE
            WHEN w.canceled_by IS NOT NULL THEN 'stopped'
+           -- The retry of an agent's own turn gives way to another one of its task.
+           WHEN EXISTS (SELECT FROM bridge_delegations AS t
+                         WHERE t.terminal_at IS NULL AND t.retry_of IS NOT NULL AND t.ghost = w.ghost
+                           AND t.state <> 'reply_pending' AND bridge_first_job(t) = w.caused_by
+                           AND (t.caused_by IS NULL OR t.seq > w.seq)) THEN 'retried'
            WHEN is_next AND greatest(w.retry_at, ahead.ended_at) < statement_timestamp() - $3::interval
                THEN 'late' END) AS obstacle
   FROM obstacles AS o
@@ -94,7 +131,8 @@ WITH failed AS (
 INSERT INTO bridge_delegations
        (job_id, a2a_message_id, event_id, room_id, moved_to, ghost, sender, thread_root, context_key,
         traceparent, plain, separate, kind, commands, retry_of, retry_events, failed_job, request_seq,
-        retry_at, start_by_ms, continuations, retry_history, wait_cause, waiting_since)
+        retry_at, start_by_ms, continuations, retry_history, wait_cause, waiting_since, caused_by,
+        holds_queue)
 SELECT $2, $3, CASE origin WHEN 'message' THEN event_id ELSE primary_event_id END, room_id, moved_to,
        ghost, sender, thread_root, key, traceparent, plain, separate, coalesce(kind, 'request'),
        commands, coalesce(retry_of, job_id), $5, job_id, coalesce(request_seq, seq), $4, 0,
@@ -102,7 +140,7 @@ SELECT $2, $3, CASE origin WHEN 'message' THEN event_id ELSE primary_event_id EN
        coalesce(nullif(retry_history, '{}'),
                 array_fill(CASE WHEN resets_at_ms > 0 THEN 'limit' ELSE 'kill' END,
                            ARRAY[continuations + 1])),
-       'automatic_retry', statement_timestamp()
+       'automatic_retry', statement_timestamp(), caused_by, true
   FROM failed
 ON CONFLICT DO NOTHING;
 
@@ -132,9 +170,10 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND state = 'pending' AND retry_at IS NOT NULL;
 
 -- name: add_notice
-INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body, named_jobs)
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body, named_jobs,
+                                 notify)
 SELECT $2, 'schedule', coalesce(moved_to, room_id), ghost, sender,
-       CASE WHEN moved_to IS NULL THEN thread_root END, $3, $4
+       CASE WHEN moved_to IS NULL THEN thread_root END, $3, $4, $5
   FROM bridge_delegations WHERE job_id = $1
 ON CONFLICT DO NOTHING;
 

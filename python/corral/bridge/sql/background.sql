@@ -41,6 +41,13 @@ SELECT ghost, event_id, posted_at, posted_at > (SELECT created_at FROM stop) AS 
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, context_key)
 VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT DO NOTHING;
 
+-- name: report_silence
+-- Post the text $2 once, while the notice $1 goes on trying.
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body)
+SELECT notice_id || '-silent', kind, room_id, ghost, sender, thread_root, $2
+  FROM bridge_room_notices WHERE notice_id = $1
+ON CONFLICT DO NOTHING;
+
 -- name: owners
 -- Who may have such work, with which agent and where.
 SELECT sender, coalesce(moved_to, room_id) AS room_id, ghost, max(seq) AS seq

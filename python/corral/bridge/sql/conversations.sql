@@ -30,7 +30,7 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
              WHERE c.job_id = d.job_id AND c.kind = 'question'
                AND c.input_generation = d.input_generation),
            choices, job_id, input_generation, origin = 'late' AND input_generation = 0 AND continue_at IS NULL,
-           retry_at IS NOT NULL,
+           retry_at IS NOT NULL OR wait_cause IS NOT DISTINCT FROM 'parked',
            CASE WHEN failed_job IS NOT NULL OR state <> 'pending' THEN bridge_job_events(d) ELSE '{}' END
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
@@ -80,13 +80,14 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
 -- The recent jobs of sender $1 in room $2, of agent $3 if that is set, for a `!retry` that replies
 -- to $4 in the thread $5. By default, the reasons $6 are retryable. The jobs of a timed retry stay
 -- recent until a day after the schedule's end. Until an automatic retry runs, the failed job stands for it.
+-- The notice about the messages that did not run behind a job means that job.
 WITH notices AS MATERIALIZED (
     SELECT * FROM bridge_room_notices WHERE room_id = $2 AND (kind = 'new' OR event_id IN ($4, $5))
 )
 SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.withdrawn_by,
        -- An older bridge also took `/clear TEXT` for a command, so one that had a turn may be work.
        d.is_command AND (d.kind IS NOT NULL OR d.attempts = 0) AS is_command,
-       cardinality(d.commands) > 0 AS has_commands,
+       cardinality(d.commands) > 0 AS has_commands, d.queued_behind IS NOT NULL AS was_parked,
        coalesce(d.reply_pending_at, d.terminal_at) AS ended_at,
        ARRAY[d.ghost, d.room_id, d.thread_root, split_part(d.context_key, E'\n', 1),
              (SELECT count(*)::text FROM notices AS n
@@ -104,12 +105,16 @@ SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.
        LATERAL (SELECT bridge_job_events(d) || d.part_event_ids || d.retry_events
                        || ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id)
                        || ARRAY(SELECT event_id FROM notices WHERE named_jobs && (d.job_id || ARRAY(
-                                    SELECT job_id FROM bridge_delegations WHERE failed_job = d.job_id)))
+                                    SELECT job_id FROM bridge_delegations WHERE failed_job = d.job_id))
+                                   AND NOT (d.follows_retry AND notice_id = d.withdrawn_by))
+                       || ARRAY(SELECT n.event_id FROM notices AS n JOIN bridge_delegations AS unsent
+                                    ON unsent.follows_retry AND unsent.withdrawn_by = n.notice_id
+                                 WHERE unsent.queued_behind = d.job_id)
                        AS events) AS own
  WHERE d.sender = $1 AND coalesce(d.moved_to, d.room_id) = $2
    AND (d.origin = 'message'
         OR d.origin = 'late' AND d.retryable AND strpos(bridge_conversation_key(d), E'\n') = 0)
-   AND d.ghost = coalesce($3, d.ghost) AND d.retry_at IS NULL
+   AND d.ghost = coalesce($3, d.ghost) AND d.retry_at IS NULL AND d.wait_cause IS DISTINCT FROM 'parked'
    AND (d.terminal_at IS NULL OR d.terminal_at > statement_timestamp() - interval '24 hours'
         OR d.job_id IN (SELECT unnest(retry_job || retry_with) FROM bridge_schedules
                          WHERE retry_job IS NOT NULL
@@ -181,6 +186,7 @@ WITH timed AS (
                         WHERE job_id = ANY ($2 || $4::text[]) AND retried_by IS NOT NULL)
        AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
     RETURNING o.job_id AS claimed, coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
+              o.caused_by,
               o.repeats_work OR (o.attempts > o.never_left OR o.task_id IS NOT NULL)
                   AND o.reason IS DISTINCT FROM 'agent_refused'
                   AND o.error_code IS DISTINCT FROM 'task_not_started' AS may_have_started
@@ -192,7 +198,8 @@ WITH timed AS (
       FROM old WHERE retry_job = claimed AND state <> 'ended'
 ), linked AS (
     UPDATE bridge_delegations
-       SET retry_of = old.first, repeats_work = old.may_have_started, retry_events = $5
+       SET retry_of = old.first, repeats_work = old.may_have_started, retry_events = $5,
+           caused_by = old.caused_by
       FROM old WHERE job_id = $1 AND claimed = $2
 )
 UPDATE bridge_delegations
@@ -354,7 +361,7 @@ WITH links AS (
 ), notices AS (
     DELETE FROM bridge_room_notices
      WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert', 'delayed', 'end_loops',
-                                              'over_budget', 'access_lost'))
+                                              'over_budget', 'access_lost', 'task_stopped'))
        AND done_at < statement_timestamp() - $1::interval
 ), predecessors AS (
     DELETE FROM bridge_predecessors AS p

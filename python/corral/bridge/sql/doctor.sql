@@ -27,10 +27,11 @@ SELECT count(*) AS open,
        coalesce((SELECT max(n) FROM (
            SELECT count(*) AS n FROM bridge_delegations
             WHERE terminal_at IS NULL GROUP BY room_id) AS rooms), 0) AS fullest_room,
-       coalesce(extract(epoch FROM statement_timestamp() - min(created_at) FILTER (WHERE retry_at IS NULL)),
-                0)::float8 AS oldest_s,
+       coalesce(extract(epoch FROM statement_timestamp() - min(created_at) FILTER (
+           WHERE retry_at IS NULL AND wait_cause IS DISTINCT FROM 'parked')), 0)::float8 AS oldest_s,
        count(*) FILTER (
            WHERE due_at < statement_timestamp() - $1::interval AND retry_at IS NULL
+             AND wait_cause IS DISTINCT FROM 'parked'
              AND (lease_expires_at IS NULL
                   OR lease_expires_at < statement_timestamp() - $1::interval)
              AND NOT EXISTS (SELECT FROM bridge_delegations AS older

@@ -32,7 +32,8 @@ SELECT later.* FROM bridge_delegations AS head
   JOIN bridge_delegations AS later
     ON later.terminal_at IS NULL AND later.room_id = head.room_id AND later.seq > head.seq
    AND later.ghost = head.ghost AND later.context_key IS NOT DISTINCT FROM head.context_key
- WHERE head.job_id = $1 AND later.state = 'pending' AND later.retry_at IS NULL ORDER BY later.seq;
+ WHERE head.job_id = $1 AND later.state = 'pending' AND later.retry_at IS NULL
+   AND later.wait_cause IS DISTINCT FROM 'parked' ORDER BY later.seq;
 
 -- name: corrections
 SELECT * FROM bridge_delegations
@@ -223,7 +224,18 @@ RETURNING *;
 
 -- name: plan_retry
 -- Precedes `result`.
-UPDATE bridge_delegations SET generation = generation + 1, continue_at = $4, retry_history = $5
+UPDATE bridge_delegations SET generation = generation + 1, continue_at = $4, retry_history = $5,
+       holds_queue = true
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+RETURNING *;
+
+-- name: hold_queue
+UPDATE bridge_delegations SET generation = generation + 1, holds_queue = true
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+RETURNING *;
+
+-- name: caused_by
+UPDATE bridge_delegations SET generation = generation + 1, caused_by = $4
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 

@@ -157,9 +157,15 @@ UPDATE bridge_delegations SET excerpt = $2 WHERE job_id = $1;
 -- name: set_reply
 UPDATE bridge_room_notices SET body = $2 WHERE notice_id = $1;
 
+-- name: stop_tasks
+-- End the work of the tasks that the timed retries $1 would have continued.
+SELECT bridge_queue_stop(d, d.job_id || s.schedule_id)
+  FROM bridge_schedules AS s JOIN bridge_delegations AS d ON d.job_id = s.retry_job
+ WHERE s.schedule_id = ANY ($1::text[]);
+
 -- name: peek
 -- Seconds until a schedule is due (NULL if none is), whether a run has ended uncounted, and whether
--- any is uncounted. Last, whether an automatic retry waits.
+-- any is uncounted. Last, whether an automatic retry or a parked message waits.
 SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_at IS NOT NULL)
                           - statement_timestamp())::float8 AS due_in_s,
        (SELECT count(*) FROM bridge_schedules AS s
@@ -168,7 +174,8 @@ SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_
                             WHERE job_id = s.open_job_id AND terminal_at IS NULL)) > 0 AS ended,
        (SELECT min(open_job_id) FROM bridge_schedules) IS NOT NULL AS has_runs,
        (SELECT min(retry_job) FROM bridge_schedules WHERE is_automatic AND state <> 'ended') IS NOT NULL
-           OR EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL AND retry_at IS NOT NULL)
+           OR EXISTS (SELECT FROM bridge_delegations
+                       WHERE terminal_at IS NULL AND (retry_at IS NOT NULL OR wait_cause = 'parked'))
            AS has_retries;
 
 -- name: waiting_runs

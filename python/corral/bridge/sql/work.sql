@@ -14,7 +14,7 @@ COMMIT;
 -- inside a join it could run again for each row and exceed the limit.
 WITH taken AS MATERIALIZED (
     SELECT job_id, lease_owner FROM bridge_delegations AS head
-     WHERE terminal_at IS NULL AND retry_at IS NULL
+     WHERE terminal_at IS NULL AND retry_at IS NULL AND wait_cause IS DISTINCT FROM 'parked'
        AND due_at <= statement_timestamp()
        AND (lease_expires_at IS NULL OR lease_expires_at <= statement_timestamp())
        AND (NOT ghost = ANY ($5::text[]) OR state = 'reply_pending' OR canceled_by IS NOT NULL)
@@ -162,11 +162,16 @@ DELETE FROM bridge_workers AS w
 
 -- name: notices
 -- Claim denied jobs whose notice is not posted yet. The delay ($1) keeps other workers off them.
--- With $3, the refusal of a message waits for `fold_refusals`.
+-- With $3, the refusal of a message waits for `fold_refusals`. A cancellation waits a while for
+-- the end of its task's work.
 WITH taken AS MATERIALIZED (
     SELECT job_id FROM bridge_delegations
      WHERE notice_pending IS NOT NULL AND due_at <= statement_timestamp()
        AND NOT ($3 AND notice_pending <> 'canceled' AND origin = 'message' AND failures = 0)
+       AND (retry_of IS NULL OR NOT EXISTS (
+               SELECT FROM bridge_room_notices AS n
+                WHERE notice_id = 'stop-' || job_id AND done_at IS NULL
+                  AND n.created_at > statement_timestamp() - interval '25 seconds'))
      ORDER BY seq LIMIT $2 FOR UPDATE SKIP LOCKED
 )
 UPDATE bridge_delegations AS d
@@ -200,6 +205,7 @@ DELETE FROM bridge_delegations
       WHERE state IN ('delivered', 'denied') AND notice_pending IS NULL AND cancel_due_at IS NULL
         AND terminal_at < statement_timestamp() - $1::interval
         AND coalesce(merged_into, retry_of, job_id) NOT IN (SELECT coalesce(retry_of, job_id) FROM retried)
+        AND NOT (follows_retry AND queued_behind IN (SELECT job_id FROM retried))
       LIMIT $2)
 RETURNING job_id;
 

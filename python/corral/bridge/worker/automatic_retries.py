@@ -9,11 +9,14 @@ from typing import Final, NamedTuple
 from corral.bridge import ports
 from corral.bridge.chat import retry_policy
 from corral.bridge.chat.retry_policy import Event, GiveUp
-from corral.bridge.ledger import automatic_retries
+from corral.bridge.connection import Connection
+from corral.bridge.domain import Origin
+from corral.bridge.ledger import automatic_retries, parked
 from corral.bridge.worker.context import JobRun
 from corral.core.chat.grammar import Kind
 from corral.core.failures import kinds, texts
 from corral.core.times.recurrence import find_zone
+from corral.core.wire.status_facts import NO_FAILURE
 
 FORBIDDEN: Final = "I did not continue your request, because the operator has not allowed that."
 PROBE_S: Final = 300.0  # an agent tries an overloaded model for minutes before it fails
@@ -23,6 +26,30 @@ class Retry(NamedTuple):
     due_at: datetime
     history: Sequence[str]
     notice: str
+
+
+async def record_facts(run: JobRun, view: ports.TaskView) -> None:
+    """Store the task of an agent's own turn, or that a request's agent has `auto_continue`."""
+    job = run.job
+    failure = view.failure or NO_FAILURE
+    if job.origin is Origin.LATE and failure.task:
+        await run.lease.record_cause(failure.task)
+    is_request = job.has_event and job.summary.kind is not Kind.COMMAND and not job.only_shows
+    # Release 0.8 shows the setting only by the facts of some failures.
+    has_setting = view.auto_continue or failure.safe_stop_ms or failure.obstacle
+    if job.holds_queue or not (is_request and has_setting):
+        return
+    if is_allowed(run, await run.agents.card(job.ghost)):
+        await run.lease.hold_queue()
+
+
+async def is_covered(run: JobRun, view: ports.TaskView) -> bool:
+    """Whether an agent's own turn needs only to wait, and its task has a retry already."""
+    job = run.job
+    is_curable = retry_policy.list_events(view.notice, view.failure or NO_FAILURE)
+    if job.origin is not Origin.LATE or not is_curable:
+        return False
+    return await run.lease.read_with(partial(automatic_retries.has_retry, job.first_job, job.ghost))
 
 
 async def plan_retry(
@@ -44,7 +71,7 @@ async def plan_retry(
         return GiveUp(retry_policy.SLASH_COMMAND)
     cause = events[-1]
     age, obstacle = await run.lease.read_with(
-        partial(automatic_retries.read_prospects, job.job_id, cause)
+        partial(automatic_retries.read_prospects, job.job_id, cause, failed_ms=failure.safe_stop_ms)
     )
     if obstacle:
         return GiveUp(obstacle)
@@ -84,9 +111,13 @@ async def is_probing(run: JobRun) -> bool:
 
 
 async def finish_job(run: JobRun) -> None:
-    """End the job, together with storing the retry that was planned for it."""
+    """End the job, together with storing its planned retry and settling the messages behind it."""
     job = run.job
-    if job.continue_at is None:
-        await run.lease.finish()
-    else:
-        await run.lease.finish(also=partial(automatic_retries.store, job.job_id, job.continue_at))
+
+    async def write_sequel(connection: Connection) -> None:
+        if job.continue_at:
+            await automatic_retries.store(job.job_id, job.continue_at, connection)
+        if job.holds_queue:
+            await parked.settle_messages(connection, job.job_id)
+
+    await run.lease.finish(also=write_sequel)

@@ -220,6 +220,8 @@ class JobRun:
         """Read the asker's time zone, schedules and chat, if the agent's card asks for them."""
         if card.chat:
             self.chat = await describe_chat(self.job, self.homeserver, lineage)
+            if card.has_background_work:
+                self.chat = replace(self.chat, task=self.job.first_job)
             if self.job.retry_of and MODE in self.job.summary.commands:
                 self.chat = replace(self.chat, mode_changed=await self.lease.is_mode_changed())
             if card.agent_kind is AgentKind.CHAT:

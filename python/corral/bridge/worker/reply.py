@@ -112,7 +112,8 @@ async def _post_result(run: JobRun) -> None:
     is_readable = reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE}
     edit = run.job.placeholder and is_readable and not await endings.follows_questions(run)
     parts = await run_renderer(run.job.result or "", lambda: _render_result(run, edit=edit))
-    if not edit and await _is_direct_chat(run):  # an edit notifies only through its mention
+    # An edit notifies only through its mention, and a wait needs nobody.
+    if not (edit or run.job.continue_at) and await _is_direct_chat(run):
         parts = [add_notification(part, "", plain=False) for part in parts]
     first, *rest = parts
     first = _mark_continued(first, following=len(rest) + len(artifacts))
@@ -248,7 +249,8 @@ def _address_result(run: JobRun, reason: Reason) -> Place:
     job = run.job
     where = reply_place(run)
     is_away = job.placeholder or job.took_s >= NOTIFY_AFTER_S or not job.has_event or job.retry_of
-    notify = job.sender if is_away and job.sender else None
+    is_wanted = (is_away or job.queued_behind) and not job.continue_at
+    notify = job.sender if is_wanted and job.sender else None
     note = where.note
     is_canceled = job.canceled_by and reason in {Reason.CANCELED, Reason.TASK_CANCELED}
     has_succeeded = reason in {Reason.ANSWERED, Reason.NOTHING_TO_REPORT}

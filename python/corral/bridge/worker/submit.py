@@ -264,6 +264,7 @@ async def abandon_task(
 
 async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> None:
     """Commit the task's question, with `note` appended, and wait for input."""
+    await automatic_retries.record_facts(run, view)
     await run.lease.record_cost(view.cost)
     controls = await run.lease.read_controls()
     # The answer needs a slot too.
@@ -298,6 +299,7 @@ async def finish_if_done(
     run: JobRun, view: ports.TaskView, together: Sequence[Change] = ()
 ) -> bool:
     """Commit the result if the task has ended, and return whether it has."""
+    await automatic_retries.record_facts(run, view)
     reason = END_REASONS.get(view.state)
     if reason is None:
         return False
@@ -332,6 +334,8 @@ async def _describe_failure(
     run: JobRun, view: ports.TaskView, text: str
 ) -> tuple[Reason, str, list[Change]]:
     """Return a failed task's reason and text, and the transitions to commit with them."""
+    if await automatic_retries.is_covered(run, view):
+        return Reason.NOTHING_TO_REPORT, "", []
     changes = []
     failure = content.read_failure(view)
     if view.notice in a2a.INTERRUPTED_OUTCOMES:

@@ -41,6 +41,7 @@ class Chat:
     people: tuple[str, ...] = ()  # `digest_user` of all who were ever there, if they are few
     webhook: str = ""  # its name, if the conversation is its own
     client: str = ""  # whose `room` or `webhook` that is; the gateway sets it
+    task: str = ""  # names the request that began this work, so its retries have the same
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -71,6 +72,7 @@ def from_json(value: object) -> Chat:
         people=_read_people(value.get("people")),
         webhook=_read_id(value.get("webhook")),
         client=_read_id(value.get("client")),
+        task=_read_id(value.get("task")),
         **flags,
     )
 

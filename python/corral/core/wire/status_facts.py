@@ -34,6 +34,7 @@ class Failure:
     kind: str = ""  # empty up to release 0.8, and if the outcome says everything
     obstacle: str = ""  # why a run with `auto_continue` has no `safe_stop_ms`
     leftovers: str = ""  # codes, separated by spaces
+    task: str = ""  # of a turn that the agent started by itself: the `Chat.task` that caused it
 
     def list_known(self) -> dict[str, str | int]:
         return {name: value for name in self.__match_args__ if (value := getattr(self, name))}
@@ -64,6 +65,7 @@ class StatusFacts:
     todo: Todo | None = None
     reports_progress: bool | None = None  # whether the running agent does; None: unknown
     own_turns: int | None = None  # that the agent has started by itself since its last late output
+    auto_continue: bool | None = None  # true if the agent has that setting
 
     def to_json(self) -> dict[str, object]:
         return {name: value for name, value in asdict(self).items() if value is not None}
@@ -96,6 +98,7 @@ def _read_facts(value: object) -> StatusFacts:
         todo=_read_todo(value.get("todo")),
         reports_progress=reports_progress if isinstance(reports_progress, bool) else None,
         own_turns=read_number(value.get("own_turns"), ITEMS_MAX) or None,
+        auto_continue=value.get("auto_continue") is True or None,
     )
 
 
@@ -114,6 +117,7 @@ def read_failure(value: object) -> Failure | None:
         kind=_read_codes(value.get("kind")),
         obstacle=_read_codes(value.get("obstacle")),
         leftovers=_read_codes(value.get("leftovers")),
+        task=_read_codes(value.get("task")),
     )
 
 

@@ -33,6 +33,7 @@ class Action(StrEnum):
     LIST = "list"
     STOP = "stop"
     STOP_LOOPS = "stop_loops"
+    STOP_TASK = "stop_task"  # only the work of the query's `Chat.task`
 
 
 class Fate(StrEnum):

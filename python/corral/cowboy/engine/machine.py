@@ -86,6 +86,7 @@ class TurnMachine:
         self.wakes_session = isinstance(config.runner, TamqRunner)
         self.asks_permission = isinstance(config.runner, AcpRunner)
         self.reports_progress = isinstance(config.runner, AcpRunner) and config.progress
+        self.auto_continue = isinstance(config.runner, AcpRunner) and config.runner.auto_continue
         self.turns = OpenTurns(repeats=self.wakes_session)
         self.echoes = isinstance(config.runner, EchoRunner)
         self.runner_up = self.echoes

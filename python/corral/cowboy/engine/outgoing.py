@@ -115,7 +115,7 @@ def _format_content(turn: Turn) -> bytes | str:
     return notice
 
 
-def outbox_fields(turn: Turn) -> list[bytes | str]:
+def outbox_fields(turn: Turn, *, auto_continue: bool = False) -> list[bytes | str]:
     """Fields and values of a turn's outbox entry."""
     strings: list[bytes | str] = [
         "content",
@@ -141,7 +141,10 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
         if leftovers := decode_failure(turn.reply_fields).leftovers:
             strings += (FACTS_FIELD, StatusFacts(Failure(leftovers=leftovers)).encode())
     elif (turn.wants_reports and turn.slot is not Slot.REPLY) or _is_late_failure(turn):
-        strings += (FACTS_FIELD, StatusFacts(_describe_failure(turn)).encode())
+        facts = StatusFacts(_describe_failure(turn), auto_continue=auto_continue or None)
+        strings += (FACTS_FIELD, facts.encode())
+    elif auto_continue and turn.wants_reports and turn.outcome is not Outcome.COMPLETED:
+        strings += (FACTS_FIELD, StatusFacts(auto_continue=True).encode())
     return strings
 
 
@@ -364,8 +367,12 @@ class Outgoing:
         self, turn: Turn, text: bytes, activity: bytes, withdrawn: bytes = b"", facts: bytes = b""
     ) -> list[bytes | str]:
         """Return a progress entry whose facts say whether the agent's silence means anything."""
-        reports_progress = self._engine.machine.reports_progress
-        known = replace(status_facts.decode(facts), reports_progress=reports_progress)
+        machine = self._engine.machine
+        known = replace(
+            status_facts.decode(facts),
+            reports_progress=machine.reports_progress,
+            auto_continue=machine.auto_continue or None,
+        )
         facts_text = known.encode()
         return progress_fields(turn, text, activity, withdrawn, facts_text.encode())
 
@@ -387,7 +394,8 @@ class Outgoing:
         acks_with_reply = not packet.machine.acks_at_dispatch and turn.intent is not State.HELD
         if acks_with_reply and turn.ack is Ack.UNACKED:
             own_ack = unpack_id(turn.entry)
-        effects.append(Effect(name, False, own_ack, outbox_fields(turn)))
+        fields = outbox_fields(turn, auto_continue=self._engine.machine.auto_continue)
+        effects.append(Effect(name, False, own_ack, fields))
         packet.effects.append((turn, name, dead))
 
     # ------------------------------------------------------------ responses

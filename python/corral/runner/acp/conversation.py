@@ -338,7 +338,7 @@ class Conversation:
         expects_cost = prompt.is_running and self.connection.vendor.reports_cost_after_cancel
         self.session.cost_reported.clear()
         if self.closing is None or prompt.is_running:
-            origin = self.account.prompter if ends_commands else self.account.starter
+            origin = self.account.prompter if ends_commands else self.account.own_origin
             await self.stopper.prepare_cancel(origin, is_own_turn=not ends_commands)
         if ends_commands:
             with self.processes.suspend_parents():
@@ -347,7 +347,7 @@ class Conversation:
         else:
             await self._ask_agent_to_stop()
         if self.processes.has_ended_any:
-            self.stopper.forbid_tools()
+            self.stopper.forbid_tools([self.account.prompter])
 
         if prompt.task is not None and self.processes.is_attached:
             await asyncio.wait([prompt.task], timeout=CANCEL_GRACE_S)
@@ -625,7 +625,7 @@ class Conversation:
         self.late.flush()
         self.record.is_open = True
         retry_notes.store_unseen(self.workplace.channel, prompt.transcript)
-        self.late.begin_prompt(request.sender)
+        self.late.begin_prompt(request.sender, request.origin.task)
         self.stopper.allow_tools()
         may_continue = self._plan.auto_continue and self.connection.vendor.keeps_interrupted_calls
         self.work.begin_prompt(self.workplace.interruptions, may_continue=may_continue)

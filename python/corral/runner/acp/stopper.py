@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from enum import Enum, auto
 
 from corral.core.clock import mono_s
@@ -37,6 +37,12 @@ class Stopper:
         self._session = session
         self._account = account
         self._no_tools_until_s = 0.0
+        self._stopped: Sequence[Origin] = ()
+
+    @property
+    def forbids_turn(self) -> bool:
+        """Whether a turn that the agent starts now is its reaction to a stop."""
+        return self.forbids_tools and self._account.cause in self._stopped
 
     @property
     def forbids_tools(self) -> bool:
@@ -47,10 +53,13 @@ class Stopper:
         """Whether the agent's output is only its confirmation that a goal is cleared."""
         return self._connection.is_ending_goal and not self._connection.vendor.pursues_goals_alone
 
-    def forbid_tools(self) -> None:
+    def forbid_tools(self, stopped: Sequence[Origin] = ()) -> None:
         """The model is told that a background command has failed, and might run it again."""
         if self._connection.vendor.marks_own_cycles:
             self._no_tools_until_s = mono_s() + REACTION_MAX_S
+            self._stopped = stopped
+            if stopped:
+                self._account.expect_reaction(stopped[-1])
 
     def allow_tools(self) -> None:
         self._no_tools_until_s = 0.0
@@ -72,6 +81,8 @@ class Stopper:
     async def prepare_cancel(self, origin: Origin, *, is_own_turn: bool) -> None:
         """End what would go on after a cancel: the request's subagents, and its sender's goal."""
         self._account.begin_stop()
+        if not is_own_turn:
+            self._account.adopt_earlier_attempts()
         goals = self._account.list_items(WorkKind.GOAL)
         is_senders = all(goal.origin.sender == origin.sender for goal in goals)
         # The model may have set a goal that shows in no turn yet.
@@ -149,7 +160,7 @@ class Stopper:
             self._account.remove(self._account.list_items(WorkKind.TURN))
         if WorkKind.COMMAND in kinds:
             if not is_busy:
-                self.forbid_tools()
+                self.forbid_tools([item.origin for item in chosen])
             await self._end_commands([item for item in chosen if item.kind is WorkKind.COMMAND])
 
         fates = {}

@@ -17,7 +17,7 @@ from corral.runner.acp.workplace import Workplace
 from corral.runner.tasks import report_errors
 from corral.runner.vendors.default import Mark
 from corral.runner.vendors.registry import has_mark
-from corral.runner.vendors.work_signs import Sign
+from corral.runner.vendors.work_signs import Sign, Turn
 
 
 class Parts(Protocol):
@@ -107,6 +107,9 @@ class UpdateRouter:
             self._react(signs)
 
     def _react(self, signs: list[Sign]) -> None:
+        is_own_turn = Turn.STARTED in signs and not self._conversation.current.is_running
+        if is_own_turn and self._stopper.forbids_turn:
+            self._interruption = report_errors(asyncio.create_task(self._stopper.cancel_turn()))
         self._reactions.react(signs, self._conversation.current)
         if self._late.enabled and not self._conversation.current.is_running:
             self._conversation.report_activity()

@@ -75,4 +75,5 @@ class Reactions:
         result = self.connection.read_error(error).build_notice()
         result = replace(result, stderr_tail=error.encode(errors="replace"))
         result = add_facts(result, made_progress=self.account.log.has_progress)
+        result = add_facts(result, task=self.account.cause.task)
         return allow_retry(result) if self.connection.plan.auto_continue else result

@@ -280,3 +280,10 @@ class EchoRun(BaseRun):
     def end(self, cause: Cause, note: str) -> None:
         self._cause = cause
         self._finish(classify(self._plan.output, End(cause=cause, note=note, went=False), b""))
+
+
+class RefusedRun(EchoRun):
+    """A request that must not run. It fails with its text, so that nothing takes it for done."""
+
+    def go(self) -> None:
+        self._finish(RunResult(RunOutcome.FAILED, self._prompt, "", went=True))

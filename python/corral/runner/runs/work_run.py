@@ -65,6 +65,9 @@ class WorkRun(TaskRun):
             return False
         if query.action is Action.STOP_LOOPS and item.kind not in work.LOOPS:
             return False
+        task = self._request.origin.task
+        if query.action is Action.STOP_TASK and not item.origin.belongs_to(task):
+            return False
         return query.everyone or item.origin.sender == self._request.sender
 
 

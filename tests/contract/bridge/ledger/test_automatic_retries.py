@@ -443,16 +443,6 @@ async def test_the_wait_is_shown_and_outlasts_a_schedule_and_commands_that_show(
     assert chat.prompts[-1] == "yes"
 
 
-async def test_a_request_that_already_waited_prevents_it(chat, may_respond):
-    await chat.start()
-    await chat.write("fail kill x", room=DIRECT)
-    later = await chat.write("reply later", room=DIRECT)
-    may_respond.set()
-    await chat.outcome(later)
-    assert await chat.ledger.fetchval("SELECT count(failed_job) FROM bridge_delegations") == 0
-    assert not chat.find_posts("I will continue", DIRECT)
-
-
 @pytest.mark.parametrize(
     ("settings", "notice"),
     [

@@ -157,7 +157,9 @@ async def test_a_retry_does_not_loosen_a_mode_that_was_chosen_since(runner):
 async def test_a_continuation_does_not_run_after_a_terminal_or_when_it_is_late(runner):
     async def send(left_ms):
         chat = Chat("room", start_by_ms=wall_ms() + left_ms)
-        return await runner.say("go on", chat=chat.encode().encode())
+        result = await runner.run("go on", chat=chat.encode().encode())
+        assert (result.outcome == "failed") == (b"did not continue" in result.reply)
+        return result.reply.decode()
 
     await runner.start(auto_continue=True)
     assert (await send(60_000)).strip() == "go on"

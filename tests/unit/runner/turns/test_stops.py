@@ -30,17 +30,17 @@ def is_alive(pid):
     return process is not None and process.alive
 
 
-async def start_work(runner, text):
+async def start_work(runner, text, **fields):
     """Return the turn, and the pid that its command writes once it runs."""
-    turn = (await runner.prepare(text)).turn
+    turn = (await runner.prepare(text, **fields)).turn
     runner.table.handle(Go(turn, 1))
     file = runner.folder / "started"
     return turn, await until_true(lambda: file.exists() and file.read_text(), WAIT_S, "a command")
 
 
-async def stop(runner, text):
+async def stop(runner, text, **fields):
     """Stop a request whose command runs, and return what the notice says about leftovers."""
-    turn, pid = await start_work(runner, text)
+    turn, pid = await start_work(runner, text, **fields)
     runner.table.handle(Kill(turn, 1, "cancel"))
     result = (await runner.wait_for(Finished)).result
     assert result.outcome == "killed"

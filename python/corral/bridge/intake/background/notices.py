@@ -30,12 +30,17 @@ KINDS: Final = (
     NoticeKind.END_LOOPS,
     NoticeKind.OVER_BUDGET,
     NoticeKind.ACCESS_LOST,
+    NoticeKind.TASK_STOPPED,
 )
 REPLY_WAIT_S: Final = 5.0  # for the ledger to record a reply that may be in the room already
 REPLY_POLL_S: Final = 0.1
 _CAUSES: Final = {
     NoticeKind.OVER_BUDGET: "A daily budget is used up, so the background work must stop.",
     NoticeKind.ACCESS_LOST: "The background work of someone who has lost access must stop.",
+}
+_ACTIONS: Final = {
+    NoticeKind.END_LOOPS: Action.STOP_LOOPS,
+    NoticeKind.TASK_STOPPED: Action.STOP_TASK,
 }
 
 Row = Mapping[str, Any]
@@ -73,8 +78,11 @@ class WorkNotices:
         if row["kind"] == NoticeKind.NOTHING_TO_CANCEL:
             return await self._stop_work(row, conversations, usual)
         is_new = row["kind"] == NoticeKind.END_LOOPS
-        action = Action.STOP_LOOPS if is_new else Action.STOP
+        action = _ACTIONS.get(row["kind"], Action.STOP)
         report = await self._send_stop(row, action, conversations, everyone=is_new)
+        if report.is_pending and action is Action.STOP_TASK:
+            silence = texts.format_silence(report.silent, self.names)
+            await self.queries.ledger.execute(SQL["report_silence"], row["notice_id"], silence)
         if report.is_pending:
             return Unreachable("agent_silent")  # nobody waits for this notice, so it is retried
         if report.silent:
@@ -135,7 +143,8 @@ class WorkNotices:
         self, row: Row, action: Action, conversations: list[Conversation], *, everyone: bool
     ) -> Report:
         query = Query(action, everyone, before_ms=round(row["created_at"].timestamp() * 1000))
-        report = await self.queries.ask(row["notice_id"], query, conversations, row["sender"])
+        task = row["first_job"] or ""
+        report = await self.queries.ask(row["notice_id"], query, conversations, row["sender"], task)
         if report.work:
             crashpoint(crashpoints.WORK_STOPPED)
         return report

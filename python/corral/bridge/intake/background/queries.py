@@ -65,7 +65,12 @@ class Queries:
         return bool(report.work or report.silent)
 
     async def ask(
-        self, name: str, query: Query, conversations: Sequence[Conversation], sender: str
+        self,
+        name: str,
+        query: Query,
+        conversations: Sequence[Conversation],
+        sender: str,
+        task: str = "",
     ) -> Report:
         """Send the query to each agent of these conversations."""
         by_ghost: dict[str, list[Conversation]] = {}
@@ -73,7 +78,7 @@ class Queries:
             by_ghost.setdefault(conversation.ghost, []).append(conversation)
         results = await asyncio.gather(
             *(
-                self._ask_agent(name, query, its_own[:CONVERSATIONS_MAX], sender)
+                self._ask_agent(name, query, its_own[:CONVERSATIONS_MAX], sender, task)
                 for its_own in by_ghost.values()
             )
         )
@@ -88,7 +93,7 @@ class Queries:
         return report
 
     async def _ask_agent(
-        self, name: str, query: Query, conversations: list[Conversation], sender: str
+        self, name: str, query: Query, conversations: list[Conversation], sender: str, task: str
     ) -> list[Work] | TimeoutError | None:
         ghost = conversations[0].ghost
         context_ids = tuple(conversation.context_id for conversation in conversations)
@@ -100,7 +105,7 @@ class Queries:
             task_id=None,
             text=text,
             user=sender,
-            chat=Chat(steer=True, conversations=context_ids),
+            chat=Chat(steer=True, conversations=context_ids, task=task),
         )
         timeout_s = LIST_TIMEOUT_S if query.action is Action.LIST else STOP_TIMEOUT_S
         try:

@@ -47,6 +47,7 @@ async def cancel_retries(connection: Connection, command: RoomNotice) -> None:
         if row["retry_job"] and row["owner"] == command.sender and is_for_agent and is_in_view:
             own.append(row["schedule_id"])
     if own:
+        await connection.execute(SQL["stop_tasks"], own)
         await store.end_schedules(connection, own, StopReason.REQUESTED, command.sender)
         names = ", ".join(f"`{name}`" for name in own)
         await connection.execute(SQL["set_reply"], command.notice_id, f"Cancelled retry {names}.")

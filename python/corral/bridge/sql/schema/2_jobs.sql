@@ -147,6 +147,12 @@ CREATE TABLE bridge_delegations (
     continuations      integer     NOT NULL DEFAULT 0,  -- automatic retries since then
     retry_history      text[]      NOT NULL DEFAULT '{}',  -- their causes: `retry_policy.Event`
 
+    -- Its task, and the messages behind that; see sql/parked.sql
+    caused_by          text,  -- of an agent's own turn and its retries: the first job of their task
+    holds_queue        boolean     NOT NULL DEFAULT false,  -- they are parked if it ends unfinished
+    queued_behind      text,  -- the last job behind which it was parked
+    follows_retry      boolean     NOT NULL DEFAULT false,  -- it ended unsent; that job's retry repeats it
+
     -- An operator's review of an `ambiguous` or `dead` job
     resolved_at        timestamptz,
     resolved_by        text,
@@ -199,6 +205,9 @@ CREATE INDEX bridge_delegations_offline ON bridge_delegations (ghost) WHERE wait
 CREATE INDEX bridge_delegations_to_cancel ON bridge_delegations (cancel_due_at)
     WHERE cancel_due_at IS NOT NULL;
 CREATE INDEX bridge_delegations_steering ON bridge_delegations (steers) WHERE steers IS NOT NULL;
+CREATE INDEX bridge_delegations_unsent ON bridge_delegations (queued_behind) WHERE follows_retry;
+CREATE INDEX bridge_delegations_unfinished ON bridge_delegations (terminal_at)
+    WHERE holds_queue AND reason NOT IN ('answered', 'nothing_to_report');
 
 -- A control is one step within a job: a cancellation or an answer from the room, or a question, a
 -- progress message or a pin from the worker. The job's lease fences it.

@@ -26,7 +26,8 @@ BEGIN
     RETURN NEW;
 END $$;
 CREATE TRIGGER bridge_guard_delegation BEFORE UPDATE ON bridge_delegations FOR EACH ROW
-    WHEN (OLD.retry_at IS NULL OR OLD.terminal_at IS NOT NULL)  -- a waiting retry has no place yet
+    -- A waiting retry or parked message has no place yet.
+    WHEN (OLD.retry_at IS NULL AND OLD.wait_cause IS DISTINCT FROM 'parked' OR OLD.terminal_at IS NOT NULL)
     EXECUTE FUNCTION bridge_guard_delegation();
 
 CREATE FUNCTION bridge_guard_control() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -55,10 +56,11 @@ END $$;
 
 -- Whether a job waits for an older one of its room. It does not if the older one is held, or is
 -- for another agent that is offline. Late output and the reply to a command that was answered
--- during a turn wait for no turn. An automatic retry that waits is not in the queue.
+-- during a turn wait for no turn. A waiting retry and a parked message are not in the queue.
 CREATE FUNCTION bridge_queues_behind(job bridge_delegations, older bridge_delegations)
 RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT NOT older.held AND older.retry_at IS NULL AND job.retry_at IS NULL
+       AND older.wait_cause IS DISTINCT FROM 'parked' AND job.wait_cause IS DISTINCT FROM 'parked'
        AND job.steering IS DISTINCT FROM 'accepted'
        AND (job.origin <> 'late' OR job.after_job IS NOT DISTINCT FROM older.job_id
             OR (older.origin = 'late' AND older.state <> 'awaiting_input'))
@@ -273,3 +275,86 @@ END $$;
 CREATE TRIGGER bridge_refuse_waiting_retry BEFORE UPDATE OF lease_owner ON bridge_delegations
     FOR EACH ROW WHEN (OLD.retry_at IS NOT NULL AND NEW.lease_owner IS NOT NULL)
     EXECUTE FUNCTION bridge_refuse_waiting_retry();
+
+-- The name of a job's task: the first job of the request that began it. A task is a request with its
+-- retries, and the turns that its background work causes.
+CREATE FUNCTION bridge_first_job(job bridge_delegations) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(job.caused_by, job.retry_of, job.job_id)
+$$;
+
+-- Whether a job is a queued message that may rely on an older one's work.
+CREATE FUNCTION bridge_depends_on(job bridge_delegations, older bridge_delegations)
+RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN job.state = 'pending' AND job.origin = 'message' AND job.seq > older.seq
+       AND NOT (job.only_shows OR older.held) AND job.start_by_ms IS NULL
+       AND job.canceled_by IS NULL AND job.wait_cause IS DISTINCT FROM 'parked'
+       AND job.job_id IS DISTINCT FROM older.retried_by AND job.ghost = older.ghost
+       AND coalesce(job.context_key, job.room_id) IN (bridge_conversation_key(older), older.moved_to);
+END $$;
+
+-- However a job ends unfinished, what was queued before its notice leaves the queue: see sql/parked.sql.
+-- What is written with or after a stop is meant to run. A correction in flight is parked if it is declined.
+CREATE FUNCTION bridge_park_messages() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    noticed_at timestamptz := (SELECT min(used_at) FROM bridge_links
+                                WHERE event_id = coalesce(NEW.edit_event_id, NEW.primary_event_id));
+BEGIN
+    UPDATE bridge_delegations AS d
+       SET queued_behind = NEW.job_id,
+           wait_cause = CASE WHEN lease_owner IS NULL THEN 'parked' END,
+           waiting_since = CASE WHEN lease_owner IS NULL THEN statement_timestamp() END
+     WHERE terminal_at IS NULL AND ghost = NEW.ghost AND bridge_depends_on(d, NEW)
+       AND (queued_behind IS NOT NULL
+            OR NEW.canceled_by IS NULL AND created_at < coalesce(noticed_at, 'infinity'));
+    RETURN NULL;
+END $$;
+CREATE TRIGGER bridge_park_messages AFTER UPDATE OF terminal_at ON bridge_delegations FOR EACH ROW
+    WHEN (NEW.holds_queue AND OLD.terminal_at IS NULL AND NEW.retry_at IS NULL
+          AND OLD.wait_cause IS DISTINCT FROM 'parked' AND NEW.reason NOT IN ('answered', 'nothing_to_report'))
+    EXECUTE FUNCTION bridge_park_messages();
+
+-- Only an older bridge claims a parked message, and would run it at once. It gets a notice to post.
+-- As a command, the message cancels no retry.
+CREATE FUNCTION bridge_refuse_parked() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.state := 'reply_pending';
+    NEW.intended := 'delivered';
+    NEW.reason := 'run_failed';
+    NEW.result := 'I did not run this message, because Corral was rolled back '
+                  'before the request ahead of it had finished.';
+    NEW.reply_pending_at := statement_timestamp();
+    NEW.nothing_ran := true;
+    NEW.retryable := true;
+    NEW.is_command := true;
+    NEW.only_shows := true;
+    NEW.wait_cause := NULL;
+    NEW.waiting_since := NULL;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER bridge_refuse_parked BEFORE UPDATE OF lease_owner ON bridge_delegations
+    FOR EACH ROW WHEN (OLD.wait_cause = 'parked' AND NEW.lease_owner IS NOT NULL)
+    EXECUTE FUNCTION bridge_refuse_parked();
+
+-- A failed attempt may have left work. So the stop of a task queues the notice that ends it.
+CREATE FUNCTION bridge_queue_stop(job bridge_delegations, cause text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO bridge_room_notices
+           (notice_id, kind, room_id, ghost, sender, thread_root, context_key, first_job)
+    VALUES ('stop-' || cause, 'task_stopped', coalesce(job.moved_to, job.room_id), job.ghost,
+            job.sender, CASE WHEN job.moved_to IS NULL THEN job.thread_root END,
+            split_part(job.context_key, E'\n', 1), bridge_first_job(job))
+    ON CONFLICT DO NOTHING;
+END $$;
+
+CREATE FUNCTION bridge_stop_task() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM bridge_queue_stop(NEW, NEW.job_id);
+    RETURN NULL;
+END $$;
+CREATE TRIGGER bridge_stop_task AFTER UPDATE OF terminal_at ON bridge_delegations FOR EACH ROW
+    WHEN (NEW.canceled_by IS NOT NULL AND OLD.terminal_at IS NULL
+          AND (NEW.holds_queue OR NEW.retry_of IS NOT NULL)
+          AND NEW.reason NOT IN ('answered', 'nothing_to_report'))
+    EXECUTE FUNCTION bridge_stop_task();

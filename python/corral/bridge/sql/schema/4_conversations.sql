@@ -55,6 +55,7 @@ CREATE TABLE bridge_room_notices (
     notify      boolean     NOT NULL DEFAULT false,  -- it mentions that person
     context_key text,  -- the conversation that its message would continue
     any_agent   boolean     NOT NULL DEFAULT false,  -- its message named none of several
+    first_job   text,  -- of the task whose work it ends
 
     -- Text. Most kinds get theirs when they are posted.
     body        text,  -- content: cleared once it is posted

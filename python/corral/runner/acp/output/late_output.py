@@ -133,11 +133,11 @@ class LateOutput:
             self.post(self._spool.new_id(), self.held_failure)
             self.held_failure = None
 
-    def begin_prompt(self, sender: bytes | None) -> None:
+    def begin_prompt(self, sender: bytes | None, task: str = "") -> None:
         """Raises `OSError`."""
         has_older_work = self.working
         self._failure = ("", 0)
-        self._account.begin_prompt(sender)
+        self._account.begin_prompt(sender, task)
         if not has_older_work:
             self._account.starter = self._account.prompter
 

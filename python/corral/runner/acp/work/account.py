@@ -84,6 +84,7 @@ class WorkAccount:
         self.unreported_turns = 0  # its own, since the producer was last told
         self.has_had_goal = False
         self.reports_subagents = False  # it has reported one
+        self._last_ended: Origin | None = None  # of the item to which the agent may react
         self._has_had_timer = False
         self._is_prompting = False
         self._is_prompt_lost = False
@@ -98,6 +99,16 @@ class WorkAccount:
         self._has_run_command = False  # since the latest prompt began
         self._dismissed_ms = 0  # when it last stopped a command
         self._settling: asyncio.TimerHandle | None = None
+
+    @property
+    def cause(self) -> Origin:
+        """The request whose work has caused the agent's latest own turn, as far as is known."""
+        return self._last_ended or self.starter
+
+    @property
+    def own_origin(self) -> Origin:
+        """Of work that begins between prompts. It belongs to the person who approves it."""
+        return self.cause if self.cause.sender == self.starter.sender else self.starter
 
     @property
     def has_own_calls(self) -> bool:
@@ -163,6 +174,24 @@ class WorkAccount:
             }
         self._publish()
 
+    def adopt_earlier_attempts(self) -> None:
+        """Count all work of the latest request's task as that request's, so that a stop ends it."""
+        if self._is_frozen:
+            return
+        self._assign_processes()
+        for item in self.items:
+            if item.origin.belongs_to(self.prompter.task):
+                item.origin = self.prompter
+                self.processes.add_to_request(item.processes)
+
+    def expect_reaction(self, origin: Origin) -> None:
+        """Note that the agent's next own turn will be about this request's work."""
+        self._last_ended = origin
+
+    def _note_end(self, item: Item) -> None:
+        if not (self._is_prompting or self._is_turn_open):
+            self.expect_reaction(item.origin)
+
     def begin_stop(self) -> None:
         """From now on, a process that exits may have been ended, so that proves nothing."""
         self._awaited.clear()
@@ -171,13 +200,14 @@ class WorkAccount:
 
     # ------------------------------------------------------------ prompts
 
-    def begin_prompt(self, sender: bytes | None) -> None:
+    def begin_prompt(self, sender: bytes | None, task: str = "") -> None:
         """Raises `OSError`."""
         self.processes.mark_sent()
         if self.items or self.processes.had_others:
             self.scan(0.0, adopts=True)
         self.items = [item for item in self.items if item.kind is not WorkKind.TURN]
-        self.prompter = Origin(sender, wall_ms())
+        self.prompter = Origin(sender, wall_ms(), task)
+        self._last_ended = None
         self._is_prompting = True
         self._has_run_command = False
         self.expect_turn()
@@ -299,6 +329,7 @@ class WorkAccount:
 
     def _drop_command(self, item: Item) -> None:
         self.items.remove(item)
+        self._note_end(item)
         if item.call is not None and item.is_dismissed:
             self.log.settle_stopped(item.call)
         elif item.call is not None and wall_ms() < item.settles_ms:
@@ -391,6 +422,7 @@ class WorkAccount:
         call = self._awaited.pop(sign.key, None)
         if item := self._find(sign.key):
             self.items.remove(item)
+            self._note_end(item)
             call = item.call
         trees = self._assign_processes()
         if not self._has_running_call():  # a subagent may have left commands
@@ -461,7 +493,7 @@ class WorkAccount:
         return next((item for item in self.items if item.key == key), None)
 
     def _add(self, kind: WorkKind, text: str) -> Item:
-        item = Item(kind, text, self.prompter if self._is_prompting else self.starter)
+        item = Item(kind, text, self.prompter if self._is_prompting else self.own_origin)
         self.items = [*self.items[1 - ITEMS_MAX :], item]
         return item
 

@@ -17,6 +17,10 @@ class Origin(NamedTuple):
 
     sender: bytes | None = None
     asked_ms: int = 0
+    task: str = ""  # see `Chat.task`
+
+    def belongs_to(self, task: str) -> bool:
+        return bool(task) and self.task == task
 
 
 @dataclass(slots=True, eq=False)

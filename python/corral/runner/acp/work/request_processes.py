@@ -68,6 +68,11 @@ class RequestProcesses:
         if self._earlier is None:  # the answer to an async form continues its request
             self._earlier = {process.key for process in self._list_processes()}
 
+    def add_to_request(self, keys: set[Key]) -> None:
+        """Count these earlier processes as the request's."""
+        if self._earlier is not None:
+            self._earlier -= keys
+
     def read_commands(self) -> Table:
         """Return the commands of all requests. Raises `OSError`."""
         return {process.pid: process for process in self._list_commands(self._read_table())}

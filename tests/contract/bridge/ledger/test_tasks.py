@@ -1,0 +1,318 @@
+"""A task keeps the messages behind it in order, has one retry at a time, and stays stopped."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.intake.background import queries
+from corral.bridge.ledger import parked
+from corral.bridge.ledger.worker_lock import SQL as WORK
+from corral.core.clock import wall_ms
+from corral.core.wire import work
+from corral.core.wire.status_facts import Failure
+from corral.core.wire.work import Action, Entry, Fate, WorkKind
+from tests.contract.bridge.ledger.chat import DIRECT, edit
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
+from tests.contract.bridge.ledger.test_automatic_retries import (
+    CROSS,
+    DUE,
+    IDLE,
+    SCHEDULES_DUE,
+    WAITING,
+    count_faults,
+    fail,
+    gateway,
+    list_posts,
+    make_due,
+    may_respond,
+    oversleep,
+    quick,
+)
+from tests.unit.bridge.sample_events import reply
+
+__all__ = ["gateway", "may_respond"]
+pytestmark = pytest.mark.suite("ci")
+POSTED = "SELECT count(*) = count(done_at) FROM bridge_room_notices"
+PUSH = "reply push"
+
+
+@pytest.fixture
+def queue(chat, may_respond):
+    """Return a function that queues messages behind a request, and then lets that fail."""
+
+    async def write_all(first, *texts, **settings):
+        await chat.start(room_rate_per_min=0, **settings)
+        events = [await chat.write(f"@scout {first}")]
+        await chat.wait_for(lambda: chat.prompts, "the first attempt")
+        for text in texts:
+            events.append(await chat.write(f"@scout {text}", BOB if "bob" in text else ALICE))
+        may_respond.set()
+        await chat.outcome(events[0])
+        return events
+
+    return write_all
+
+
+async def list_all_prompts(chat):
+    await chat.wait_for_row(IDLE)
+    return chat.prompts
+
+
+@quick
+async def test_queued_messages_follow_the_last_retry_and_do_not_time_out(chat, queue):
+    first = "fail kill,outage,ok"
+    await queue(first, PUSH, "reply bob", "/clear", "/status", message_age_max_s=3600)
+    await chat.wait_for(lambda: "/status" in chat.prompts, "the command that only shows")
+    await chat.ledger.execute("UPDATE bridge_delegations SET created_at = now() - interval '5h'")
+    assert await count_faults(chat) == (0, 0)
+    await make_due(chat)
+    await make_due(chat)
+    assert (await list_all_prompts(chat))[2:] == [first, first, PUSH, "reply bob", "/clear"]
+
+
+async def test_a_parked_message_is_shown_and_can_be_edited_or_withdrawn(chat, queue):
+    events = await queue("fail limit,ok", "reply a", "reply b", "reply c")
+    await chat.write("!status")
+    await chat.wait_for_post("Waiting for the retry of an earlier request")
+    await chat.write("!cancel", **reply(events[1]))
+    await chat.react(events[2], CROSS)
+    await chat.write("* push", **edit(events[3], f"@scout {PUSH}"))
+    await chat.write("!retry")
+    assert await list_all_prompts(chat) == ["fail limit,ok", "fail limit,ok", PUSH]
+
+
+async def test_the_wait_blocks_no_other_agent(chat, queue):
+    chat.server.set_member(ROOM, "@smith:example.org")
+    await queue("fail kill", PUSH, agents={name: {"url": chat.url} for name in ("scout", "smith")})
+    assert await chat.ask("@smith reply other") == "answered"
+    assert PUSH not in chat.prompts
+
+
+@pytest.mark.parametrize(
+    ("failure", "event"),
+    [
+        pytest.param("command", None, marks=quick),
+        ("limit", oversleep),
+        ("limit", "@scout reply later"),
+        ("kill", "!new"),
+    ],
+)
+async def test_without_a_retry_only_others_messages_run_until_it_is_retried(
+    chat, queue, failure, event
+):
+    first = f"fail {failure},command,ok"
+    await queue(first, PUSH, "reply bob", "reply tag")
+    if event:
+        await (event(chat, None) if callable(event) else chat.write(event))
+    assert (await list_all_prompts(chat))[-1] == "reply bob"
+    await chat.wait_for_row(POSTED)
+    [notice] = chat.find_posts(parked.NOT_RUN)
+    assert all(text in notice["content"]["body"] for text in (PUSH, "reply tag"))
+    await chat.ask("!retry", **reply(notice["event_id"]))
+    assert PUSH not in await list_all_prompts(chat)
+    await chat.write("!retry")
+    assert (await list_all_prompts(chat))[-4:] == [first, first, PUSH, "reply tag"]
+
+
+async def test_they_follow_a_timed_retry(chat, queue):
+    await queue("fail limit,ok", PUSH)
+    await chat.write("!retry in 2h")
+    assert PUSH not in await list_all_prompts(chat)
+    await chat.ledger.execute(SCHEDULES_DUE)
+    await chat.wait_for(lambda: chat.prompts[1:] == ["fail limit,ok", PUSH], "both")
+
+
+@pytest.mark.parametrize("stop", [pytest.param("!stop", marks=quick), "@scout Stop. Use main"])
+async def test_stopped_messages_do_not_come_back_with_a_retry(chat, queue, stop):
+    request, *_ = await queue("fail limit,ok", PUSH, "reply bob")
+    await chat.write(stop)
+    assert "reply bob" in await list_all_prompts(chat)
+    assert ("Stop. Use main" in chat.prompts) == (stop != "!stop")
+    assert await chat.ask("!retry", **reply(request)) == "answered"
+    assert PUSH not in await list_all_prompts(chat)
+
+
+async def test_a_stop_means_the_manual_retry_and_not_the_older_message_behind_it(chat, queue):
+    request, _ = await queue("fail limit", PUSH)
+    await chat.write("* slow", **edit(request, "@scout task inf x"))
+    await chat.write("!retry")
+    await chat.wait_for(lambda: chat.prompts[1:], "the retry")
+    await chat.write("!stop")
+    assert PUSH not in await list_all_prompts(chat)
+
+
+async def test_they_do_not_follow_a_retry_that_is_refused(chat, queue):
+    await queue("fail kill,ok", PUSH)
+    await chat.start(scout={"automatic_retries": False})
+    await make_due(chat)
+    assert await list_all_prompts(chat) == ["fail kill,ok"]
+
+
+async def test_they_come_before_a_later_request_that_met_the_same_limit(chat, queue):
+    await queue("fail limit,ok a", PUSH)
+    await chat.ask("@scout fail limit,ok b")
+    await chat.ledger.execute(DUE)
+    assert (await list_all_prompts(chat))[2:] == ["fail limit,ok a", PUSH, "fail limit,ok b"]
+
+
+@pytest.mark.parametrize("auto_continue", [False, True])
+async def test_only_auto_continue_keeps_them_from_running_after_any_failure(
+    chat, queue, auto_continue
+):
+    send = chat.agent.send
+
+    async def add_fact(submission):
+        response = await send(submission)
+        if not isinstance(response, ports.Task):
+            return response
+        return ports.Task(replace(response.view, auto_continue=auto_continue))
+
+    chat.agent.send = add_fact
+    await queue("fail repeated", PUSH)
+    assert (PUSH in await list_all_prompts(chat)) != auto_continue
+
+
+async def test_a_message_that_an_outage_has_delayed_waits_too(chat, queue):
+    await queue("fail kill,ok")
+    message = chat.add_message(f"@scout {PUSH}")
+    message["unsigned"]["age"] = 120_000
+    await chat.deliver(message)
+    await make_due(chat)
+    assert (await list_all_prompts(chat))[1:] == ["fail kill,ok", PUSH]
+
+
+async def test_a_retry_that_comes_while_the_notice_is_posted_goes_first(
+    chat, may_respond, monkeypatch
+):
+    may_finish = asyncio.Event()
+    monkeypatch.setattr(
+        "corral.bridge.worker.own_turns.enforce_limits", lambda _: may_finish.wait()
+    )
+    await chat.start()
+    for text in ("fail command,ok", PUSH):
+        await chat.write(text, room=DIRECT)
+    may_respond.set()
+    await chat.wait_for_post("!retry", DIRECT)
+    await chat.write("!retry", room=DIRECT)
+    may_finish.set()
+    assert (await list_all_prompts(chat))[1:] == ["fail command,ok", PUSH]
+
+
+async def test_an_older_bridge_does_not_run_a_parked_message(chat, queue):
+    _, message = await queue("fail kill,ok", PUSH)
+    claim = WORK["claim"].replace(" AND wait_cause IS DISTINCT FROM 'parked'", "")
+    claim = claim.replace("$2::interval", "$2::text::interval")
+    await chat.wait_for_row(claim, "old", "0", 1, 9, [], [])
+    await chat.wait_for_post("rolled back")
+    await make_due(chat)
+    await chat.ask("!retry", **reply(message))
+    assert chat.prompts[1:] == ["fail kill,ok", PUSH]
+
+
+@pytest.mark.parametrize("room", [DIRECT, ROOM])
+async def test_a_wait_rings_no_phone_but_giving_up_does(chat, room):
+    await chat.start()
+    await chat.ask("@scout fail kill", room=room)
+    await make_due(chat)
+    await oversleep(chat, None)
+    last = await chat.wait_for_post("an hour late", room)
+    assert last["content"]["msgtype"] == "m.text"
+    waits = [post["content"] for post in chat.find_posts("I will continue", room)]
+    assert [(one["msgtype"], one["m.mentions"]) for one in waits] == [("m.notice", {})] * 2
+
+
+@pytest.fixture
+def stops(chat):
+    """Let each task have a command, and return the tasks whose stop the agent gets."""
+    received = []
+    chat.agent.card_answer = replace(chat.agent.card_answer, has_background_work=True)
+    send_message = chat.agent.send
+
+    async def send(submission):
+        query = work.decode_query(submission.text.encode())
+        if query is None:
+            return await send_message(submission)
+        ended = []
+        if query.action is Action.STOP_TASK:
+            received.append(submission.chat.task)
+            ended.append(Entry(0, WorkKind.COMMAND, "pytest", ALICE, 5, Fate.ENDED))
+        report = work.encode_report(ended)
+        return ports.Task(ports.TaskView("query", "c", ports.TaskState.COMPLETED, report))
+
+    chat.agent.send = send
+    return received
+
+
+async def fail_own_turn(chat, task, failed_ms=0):
+    """Let a turn fail that follows the latest request. Release 0.8 names no `task`."""
+    context = await chat.ledger.fetchval("SELECT context_id FROM bridge_contexts")
+    cursor = wall_ms()
+    name = f"late-{cursor}"
+    failure = Failure(kind="server", safe_stop_ms=failed_ms or cursor, task=task)
+    view = ports.TaskView(name, context, ports.TaskState.FAILED, "It failed.")
+    chat.agent.get_answers.append(ports.Task(replace(view, notice="agent_error", failure=failure)))
+    followed = chat.agent.sends[-1].message_id
+    chat.agent.late.put_nowait(ports.LateTask(cursor, name, context, "", followed, True, ALICE))
+    await chat.wait_for_row("SELECT terminal_at FROM bridge_delegations WHERE task_id = $1", name)
+
+
+@pytest.mark.parametrize("is_named", [pytest.param(True, marks=quick), False])
+async def test_a_task_has_one_retry_and_none_after_its_stop(chat, stops, is_named):
+    await chat.start()
+    await chat.ask("reply earlier", room=DIRECT)
+    await fail(chat, "fail limit")
+    earlier, task = [sent.chat.task for sent in chat.agent.sends]
+    await fail_own_turn(chat, task if is_named else "")
+    assert await chat.ledger.fetchval(WAITING) == 1
+    assert len(list_posts(chat)) == 2
+
+    await chat.write("!stop", room=DIRECT)
+    await chat.wait_for_post("Canceled by", DIRECT)
+    assert stops == [task]
+    await fail_own_turn(chat, task if is_named else "")
+    assert await chat.ledger.fetchval(WAITING) == 0
+    await fail_own_turn(chat, earlier)
+    await make_due(chat)
+    assert chat.agent.sends[-1].chat.task == earlier
+
+
+async def test_a_manual_retry_revives_a_stopped_task_and_replaces_its_other_retry(chat, stops):
+    await chat.start()
+    await fail(chat, "fail limit,command,limit")
+    await chat.write("!stop", room=DIRECT)
+    retry = await fail(chat, "!retry")
+    await fail_own_turn(chat, chat.agent.sends[0].chat.task)
+    assert await chat.ledger.fetchval(WAITING) == 1
+    await chat.ask("!retry", room=DIRECT, **reply(retry))
+    assert await chat.ledger.fetchval(WAITING) == 1
+
+
+async def test_a_stop_counts_for_a_failure_that_is_still_on_its_way(chat, stops):
+    await chat.start()
+    await chat.ask("reply x", room=DIRECT)
+    failed_ms = wall_ms() - 1
+    await chat.write("!stop", room=DIRECT)
+    await fail_own_turn(chat, "", failed_ms)
+    assert await chat.ledger.fetchval(WAITING) == 0
+
+
+async def test_the_stop_of_a_timed_retry_ends_its_tasks_work(chat, stops):
+    await chat.start()
+    await fail(chat, "fail command")
+    for text in ("!retry in 2h", "!stop"):
+        await chat.write(text, room=DIRECT)
+    await chat.wait_for_post("Ended: the command `pytest`", DIRECT)
+
+
+async def test_a_stop_that_does_not_arrive_is_reported_and_sent_again(chat, stops, monkeypatch):
+    await chat.start()
+    await fail(chat, "fail limit")
+    with monkeypatch.context() as patch:
+        patch.setattr(queries, "STOP_TIMEOUT_S", 0)
+        patch.setattr(chat.agent, "send", lambda _: asyncio.Event().wait())
+        await chat.write("!stop", room=DIRECT)
+        await chat.wait_for_post("may go on", DIRECT)
+    await chat.start()
+    await chat.wait_for_post("Ended: the command `pytest`", DIRECT)

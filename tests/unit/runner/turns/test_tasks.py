@@ -1,0 +1,70 @@
+"""Work and own turns name their task, and a stop ends all of that task and no other."""
+
+import asyncio
+import os
+import signal
+
+from corral.core.clock import wall_ms
+from corral.core.wire import work
+from corral.core.wire.chats import Chat
+from corral.core.wire.steering import STEER_ID
+from corral.core.wire.work import Action, Query
+from corral.local.servers.wait import until_true
+from corral.runner.acp.stopper import Stopper
+from tests.unit.runner.runner_host import WAIT_S
+from tests.unit.runner.turns.test_background_work import (
+    CHANNEL,
+    CLAUDE,
+    SLEEP,
+    run_call,
+    sdk_message,
+)
+from tests.unit.runner.turns.test_stops import WORK, is_alive, stop
+
+
+def name_task(task):
+    return {"sender": b"ada", "channel": CHANNEL, "chat": Chat(task=task).encode().encode()}
+
+
+async def start_command(runner, task, *steps):
+    """Return the pid of a command that outlives its request."""
+    return await runner.say("\n".join([run_call(task, SLEEP), *steps]), **name_task(task))
+
+
+async def test_the_stop_of_a_task_ends_its_work_and_the_agents_reaction(runner, monkeypatch):
+    is_cancelled = asyncio.Event()
+
+    async def cancel_turn(_):
+        is_cancelled.set()
+
+    monkeypatch.setattr(Stopper, "cancel_turn", cancel_turn)
+    await runner.start(command=CLAUDE, late_output=True)
+    server = await start_command(runner, "server")
+    wake = sdk_message(subtype="session_state_changed", state="running")
+    tests = await start_command(runner, "tests", "end", wake)
+    query = Query(Action.STOP_TASK, before_ms=wall_ms()).encode()
+    chat = Chat(conversations=("chat",), task="tests").encode().encode()
+    report = await runner.say(query, sender=b"ada", chat=chat, approval=STEER_ID, session="query")
+    assert [entry.text for entry in work.decode_report(report)] == ["tests"]
+    assert (is_alive(server), is_alive(tests)) == (True, False)
+    runner.resume_agent()
+    await asyncio.wait_for(is_cancelled.wait(), WAIT_S)
+
+
+async def test_the_stop_of_a_running_retry_ends_the_work_of_earlier_attempts(runner):
+    await runner.start(late_output=True)
+    server = await start_command(runner, "server")
+    tests = await start_command(runner, "tests")
+    await stop(runner, f"sh {WORK}", **name_task("tests"))
+    assert (is_alive(server), is_alive(tests)) == (True, False)
+
+
+async def test_a_failed_turn_of_its_own_names_the_task_whose_work_has_ended(runner):
+    await runner.start(command=CLAUDE, late_output=True)
+    tests = await start_command(runner, "tests")
+    ended = sdk_message(subtype="task_notification", task_id="b", status="completed")
+    failure = sdk_message(type="result", is_error=True, result="overloaded")
+    await start_command(runner, "server", "end", ended, failure)
+    os.kill(int(tests), signal.SIGKILL)
+    await until_true(lambda: not is_alive(tests), WAIT_S, "the command's end")
+    assert (await runner.continue_late()).result.failure.task == "tests"
