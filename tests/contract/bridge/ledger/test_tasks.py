@@ -47,7 +47,8 @@ def queue(chat, may_respond):
         events = [await chat.write(f"@scout {first}")]
         await chat.wait_for(lambda: chat.prompts, "the first attempt")
         for text in texts:
-            events.append(await chat.write(f"@scout {text}", BOB if "bob" in text else ALICE))
+            sender = BOB if "bob" in text else ALICE
+            events.append(await chat.write(f"@scout {text}", sender))
         may_respond.set()
         await chat.outcome(events[0])
         return events

@@ -116,7 +116,9 @@ async def test_a_waiting_retry_ends_when_its_chat_moves(runner, sandbox, has_mov
     if has_moved:
         await runner.say("!mode", **message("bob", "eve"))
     retry = message("bob", "eve", start_by_ms=wall_ms() + 60_000)
-    reply = await runner.say("push", **retry)
+    result = await runner.run("push", **retry)
+    assert result.outcome == "failed"
+    reply = result.reply.decode()
     assert reply.startswith("I did not continue your request, because this conversation has moved")
 
 
