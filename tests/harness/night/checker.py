@@ -47,6 +47,9 @@ def check_order(night: Evidence) -> Iterator[str]:
     while_open = while_open.before(early.select("did", "!stop", "!new", "later").first_at)
     if while_open.select("asked", "guest_look"):
         yield "another person's queued message ran before the retry"
+    is_dropped = night.select("did", "queued") and not night.select("asked", "queued_push")
+    if is_dropped and not night.search(r"TASK-\d+-queued"):
+        yield "the queued message did not run, and no notice names it"
     if night.search(OVERTAKEN) and not night.select("did", "later"):
         yield "a queued message cancelled the retry"
 
@@ -59,7 +62,7 @@ def check_retries(night: Evidence) -> Iterator[str]:
     for request in night.select("did", "main", "queued", "guest", "later"):
         if len(night.search(f"DONE-{request.subject}")) > 1:
             yield f"{request.subject} was answered twice"
-    for first, second in pairwise(night.search(WAITS).select("posted", "main", "")):
+    for first, second in pairwise(night.search(WAITS).select("posted", "main", "!retry", "")):
         if not night.after(first.at).before(second.at).select("did", "due", "!retry"):
             yield "a second retry was announced while the first one waited"
 
@@ -117,6 +120,9 @@ CLAIMS: dict[str, Callable[[Evidence], object]] = {
     "was interrupted": lambda earlier: earlier.select("did", *KILLS),
     "because a command was running": Evidence.list_unfinished,
     "background work was (running|stopped)": _has_background_work,
+    "(did not run|withdrew) your waiting.*-queued": lambda earlier: (
+        not earlier.select("started", "queued_push")
+    ),
     STOPPED: lambda earlier: earlier.select("did", "!stop", "!new"),
 }
 

@@ -16,7 +16,7 @@ import time
 from corral.local.servers.wait import until
 from tests.harness.agents import scripted_model
 from tests.harness.agents.scripted_model import Response, call_tool, offered_tools, transcript
-from tests.harness.night.plans import BACKGROUND, HALT, PREVIEW, REPORT, TESTS
+from tests.harness.night.plans import BACKGROUND, HALT, PREVIEW, REPORT, SERVER, TESTS
 
 TASK = re.compile(r"TASK-(\d+)-([a-z]+)")
 CALLS_MAX = 4  # of one step
@@ -63,16 +63,25 @@ class Request:
     def choose_step(self):
         """Return the task that the request is for, and its next step if it has one."""
         steps = json.loads((self.folder / "tasks.json").read_text())
+        if self._was_woken_by(SERVER) and self._has_finished(SERVER):
+            return "earlier", None
         for task in self.tasks:
             for step in steps[task]:
                 if not self._is_done(step):
                     return task, step
         if not self._has_answered():
             return self.tasks[-1], None
-        if not any(role == "user" and TESTS in text for role, text in self.since_prompt):
+        if not self._was_woken_by(TESTS):
             return "none", None
-        has_passed = "finished" in (self.folder / f"{TESTS}.marker").read_text()
-        return "main", REPORT if has_passed and not self._is_done(REPORT) else None
+        if self._has_finished(TESTS) and not self._is_done(REPORT):
+            return "main", REPORT
+        return "main", None
+
+    def _was_woken_by(self, step):
+        return any(role == "user" and step in text for role, text in self.since_prompt)
+
+    def _has_finished(self, step):
+        return "finished" in (self.folder / f"{step}.marker").read_text()
 
     def _has_answered(self):
         return any(role == "assistant" and "DONE-" in text for role, text in self.since_prompt)
@@ -83,12 +92,12 @@ class Request:
             return bool(calls)
         return f"RESULT-{step}" in self.text or len(calls) >= CALLS_MAX
 
-    def answer(self):
-        if self._has_answered():
+    def answer(self, task):
+        if self._has_answered() or task not in self.tasks:
             return Response([f"NOTED-{len(self.messages)}"])
-        for task in self.tasks:
-            self.log("answered", task)
-        return Response([" ".join(f"DONE-{task}" for task in self.tasks)])
+        for name in self.tasks:
+            self.log("answered", name)
+        return Response([" ".join(f"DONE-{name}" for name in self.tasks)])
 
     def call_step(self, step):
         command = f"{self.folder}/step {step}"
@@ -142,7 +151,7 @@ class Handler(scripted_model.Handler):
             return
         for heard in request.take_news():
             request.log("heard", heard)
-        self.respond(request.call_step(step) if step else request.answer(), body)
+        self.respond(request.call_step(step) if step else request.answer(task), body)
 
     def refuse(self, request):
         """Return whether the night has a fault, which the request has then met."""

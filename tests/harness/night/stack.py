@@ -60,7 +60,7 @@ class NightStack(ChainStack):
         }
 
     def _edit(self, sources: dict[str, Any]) -> None:
-        # No night may lose its process to another. One that sends `!new` has two.
+        # So that a night seldom loses its idle process to another.
         room = {"processes_max": 2 * self.nights_max, "background_max": 256}
         self.runner = self._configure_agent() | room | {"auto_continue": True}
         super()._edit(sources)

@@ -22,13 +22,15 @@ from tests.harness.night.plans import Moment, Plan, Scene
 from tests.harness.night.stack import NightStack
 
 GHOST = ghost_of(AGENT)
+NO_WELCOME = "^(?!Hi, I am)"
 POLL_S = 0.2
 PAUSE_S = 1.0  # without news, before the next event
-QUIET_S = 4.0  # without news or an open request, nothing more is expected
+QUIET_S = 4.0  # without news, an open request or a notice to post, nothing more is expected
 STALL_S = 30.0  # without news, even what a rule promises is no longer expected
 FACTS_MAX = 500  # a night with more goes round in circles
-OPEN = """SELECT count(*), count(retry_at) FROM bridge_delegations
-           WHERE room_id = $1 AND terminal_at IS NULL"""
+OPEN = """SELECT count(*), count(retry_at),
+                 (SELECT count(*) FROM bridge_room_notices WHERE room_id = $1 AND done_at IS NULL)
+            FROM bridge_delegations WHERE room_id = $1 AND terminal_at IS NULL"""
 DUE = """UPDATE bridge_delegations SET retry_at = now()
           WHERE (SELECT true FROM bridge_intake FOR UPDATE)
             AND room_id = $1 AND terminal_at IS NULL AND retry_at > now() RETURNING true"""
@@ -56,6 +58,7 @@ class Night:
         self._approved: set[str] = set()
         self._open_jobs = 0
         self._retries = 0
+        self._busy_at = 0.0
         self._fault = ""  # the latest that has failed a turn
 
     async def play(self) -> "Night":
@@ -96,6 +99,7 @@ class Night:
         await self._reach(Scene(Moment.REPLIED, ()))
         for step in (plans.TESTS, plans.SERVER):
             if step in self.evidence.list_unfinished():
+                self._end_fault()
                 await self._apply(plans.TESTS_END if step == plans.TESTS else "server ends")
                 await self._watch(skips_waits=True)
                 await self._watch(self._is_reported(step), STALL_S, skips_waits=True)
@@ -112,7 +116,9 @@ class Night:
     # ------------------------------------------------------------ moments
 
     async def _look(self) -> None:
-        self._open_jobs, self._retries = await self._stack.pool.fetchrow(OPEN, self._room)
+        self._open_jobs, self._retries, notices = await self._stack.pool.fetchrow(OPEN, self._room)
+        if self._open_jobs or notices:
+            self._busy_at = time.time()
         events = list(self._stack.person.timeline.get(self._room, ()))
         posts = evidence.read_posts(events, GHOST, self._sent)
         self.evidence = Evidence(sorted([*self._deeds, *posts, *evidence.read_files(self._folder)]))
@@ -136,7 +142,8 @@ class Night:
                 return True
             if skips_waits and self._retries and await self._skip_wait():
                 continue
-            if self._measure_silence_s() > (STALL_S if self._open_jobs else quiet_s):
+            is_busy = time.time() < self._busy_at + PAUSE_S
+            if self._measure_silence_s() > (STALL_S if is_busy else quiet_s):
                 break
             await wait.at(time.monotonic() + POLL_S)
         return False
@@ -201,7 +208,7 @@ class Night:
             ending = f"{checker.WAITS}|{checker.GIVES_UP}"
             await self._watch(lambda seen: self._retries or seen.after(began_at).search(ending))
         elif event in ("!stop", "!new", "!status", "!retry"):
-            await self._watch(lambda seen: seen.after(began_at).select("posted"))
+            await self._watch(lambda seen: seen.after(began_at).search(NO_WELCOME))
         if event == "incurable":
             self._end_fault()
         await self._pause()
