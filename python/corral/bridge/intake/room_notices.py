@@ -235,6 +235,8 @@ class RoomNotices:
         notice_id = row["notice_id"]
 
         async def compose() -> str | Problem | None:
+            if problem := await work.check_agent(row):
+                return problem
             usual = await self._compose_usual(row)
             conversations = await work.find_conversations(row)
             if not conversations or not isinstance(usual, str | None):

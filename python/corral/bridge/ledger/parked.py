@@ -34,7 +34,6 @@ async def settle_messages(connection: Connection, failed_id: str | None = None) 
     unsent: dict[str, list[Any]] = {}
     for row in await connection.fetch(SQL["list_decided"], failed_id, RETRYABLE):
         if row["may_run"]:
-            await connection.execute(SQL["hold_queue"], row["retried_by"])
             await connection.execute(SQL["requeue"], row["job_id"])
         else:
             unsent.setdefault(row["queued_behind"], []).append(row)
@@ -67,5 +66,4 @@ async def repeat_messages(connection: Connection, retry_id: str, unsent: Sequenc
         )
         if is_queued:
             await kinds.store_summary(connection, job_id, message.summary)
-            await connection.execute(SQL["hold_queue"], retry_id)
             await unprompted.lock_intake(connection)  # so that admission counts the jobs again

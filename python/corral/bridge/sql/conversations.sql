@@ -186,7 +186,7 @@ WITH timed AS (
                         WHERE job_id = ANY ($2 || $4::text[]) AND retried_by IS NOT NULL)
        AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
     RETURNING o.job_id AS claimed, coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
-              o.caused_by,
+              o.caused_by, o.holds_queue AS held_queue,
               o.repeats_work OR (o.attempts > o.never_left OR o.task_id IS NOT NULL)
                   AND o.reason IS DISTINCT FROM 'agent_refused'
                   AND o.error_code IS DISTINCT FROM 'task_not_started' AS may_have_started
@@ -199,7 +199,7 @@ WITH timed AS (
 ), linked AS (
     UPDATE bridge_delegations
        SET retry_of = old.first, repeats_work = old.may_have_started, retry_events = $5,
-           caused_by = old.caused_by
+           caused_by = old.caused_by, holds_queue = holds_queue OR held_queue
       FROM old WHERE job_id = $1 AND claimed = $2
 )
 UPDATE bridge_delegations

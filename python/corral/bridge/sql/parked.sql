@@ -15,7 +15,7 @@ UPDATE bridge_delegations AS d
 -- name: list_decided
 -- Lock the messages whose wait is over: those behind the job $1, or else all.
 -- An aside returns to the queue, where it is withheld. A stop withdraws no chat command.
-SELECT d.job_id, d.ghost, d.queued_behind, failed.retried_by,
+SELECT d.job_id, d.ghost, d.queued_behind,
        failed.retried_by IS NOT NULL OR d.sender IS DISTINCT FROM failed.sender
            OR d.aside_to IS NOT DISTINCT FROM d.queued_behind OR is_stopped AND d.is_command AS may_run,
        (NOT is_stopped AND coalesce(failed.retryable, failed.reason = ANY ($2::text[]))
@@ -39,9 +39,6 @@ UPDATE bridge_delegations
        generation = generation + 1
  WHERE job_id = $1 AND wait_cause = 'parked'
 RETURNING pg_notify('bridge_work', '');
-
--- name: hold_queue
-UPDATE bridge_delegations SET holds_queue = true WHERE job_id = $1 AND NOT holds_queue;
 
 -- name: withdraw
 -- End the jobs $1, with the notice $2 of kind $3 and text $4. Only with that text do they follow a `!retry`.

@@ -168,7 +168,7 @@ WITH taken AS MATERIALIZED (
     SELECT job_id FROM bridge_delegations
      WHERE notice_pending IS NOT NULL AND due_at <= statement_timestamp()
        AND NOT ($3 AND notice_pending <> 'canceled' AND origin = 'message' AND failures = 0)
-       AND (retry_of IS NULL OR NOT EXISTS (
+       AND (NOT holds_queue OR NOT EXISTS (
                SELECT FROM bridge_room_notices AS n
                 WHERE notice_id = 'stop-' || job_id AND done_at IS NULL
                   AND n.created_at > statement_timestamp() - interval '25 seconds'))

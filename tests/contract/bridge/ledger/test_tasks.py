@@ -307,12 +307,18 @@ async def test_the_stop_of_a_timed_retry_ends_its_tasks_work(chat, stops):
     await chat.wait_for_post("Ended: the command `pytest`", DIRECT)
 
 
-async def test_a_stop_that_does_not_arrive_is_reported_and_sent_again(chat, stops, monkeypatch):
+@pytest.mark.parametrize("has_card", [True, False])
+async def test_a_stop_that_does_not_arrive_is_reported_and_sent_again(
+    chat, stops, monkeypatch, has_card
+):
     await chat.start()
     await fail(chat, "fail limit")
     with monkeypatch.context() as patch:
         patch.setattr(queries, "STOP_TIMEOUT_S", 0)
         patch.setattr(chat.agent, "send", lambda _: asyncio.Event().wait())
+        if not has_card:
+            patch.setattr(chat.agent, "card_answer", ports.Unreachable("refused"))
+            await chat.start()
         await chat.write("!stop", room=DIRECT)
         await chat.wait_for_post("may go on", DIRECT)
     await chat.start()

@@ -58,6 +58,17 @@ class WorkNotices:
     names: Mapping[str, str]
     is_admin: Callable[[str, str], Awaitable[bool]] | None
 
+    async def check_agent(self, row: Row) -> Problem | None:
+        """A task's stop waits for its agent's card, without which it would find no conversation."""
+        if row["kind"] != NoticeKind.TASK_STOPPED or await self.queries.cards.find(row["ghost"]):
+            return None
+        await self._report_silence(row)
+        return Unreachable("agent_silent")
+
+    async def _report_silence(self, row: Row) -> None:
+        silence = texts.format_silence([row["ghost"]], self.names)
+        await self.queries.ledger.execute(SQL["report_silence"], row["notice_id"], silence)
+
     async def find_conversations(self, row: Row) -> list[Conversation]:
         """Return those that the notice is about. Most notices have none, and ask no agent."""
         is_for_all = row["any_agent"] or row["kind"] == NoticeKind.STATUS
@@ -81,8 +92,7 @@ class WorkNotices:
         action = _ACTIONS.get(row["kind"], Action.STOP)
         report = await self._send_stop(row, action, conversations, everyone=is_new)
         if report.is_pending and action is Action.STOP_TASK:
-            silence = texts.format_silence(report.silent, self.names)
-            await self.queries.ledger.execute(SQL["report_silence"], row["notice_id"], silence)
+            await self._report_silence(row)
         if report.is_pending:
             return Unreachable("agent_silent")  # nobody waits for this notice, so it is retried
         if report.silent:

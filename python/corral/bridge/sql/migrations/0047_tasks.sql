@@ -105,7 +105,6 @@ BEGIN
     RETURN NULL;
 END $$;
 CREATE TRIGGER bridge_stop_task AFTER UPDATE OF terminal_at ON bridge_delegations FOR EACH ROW
-    WHEN (NEW.canceled_by IS NOT NULL AND OLD.terminal_at IS NULL
-          AND (NEW.holds_queue OR NEW.retry_of IS NOT NULL)
+    WHEN (NEW.canceled_by IS NOT NULL AND OLD.terminal_at IS NULL AND NEW.holds_queue
           AND NEW.reason NOT IN ('answered', 'nothing_to_report'))
     EXECUTE FUNCTION bridge_stop_task();
