@@ -144,6 +144,10 @@ class Stopper:
         if not spared and (vendor.marks_own_cycles or kinds != {WorkKind.COMMAND}):
             return Method.EXIT
         needs_program = not kinds.isdisjoint((WorkKind.SUBAGENT, WorkKind.TIMER))
+        # A command's end would wake this agent. Other people's work still needs such wakes.
+        owners = {item.origin.sender for item in self._account.items}
+        if vendor.marks_own_cycles and WorkKind.COMMAND in kinds and len(owners) == 1:
+            needs_program = True
         can_end_program = vendor.commands_outlive_program and self._connection.program.processes
         if needs_program and can_end_program and spared == {WorkKind.COMMAND}:
             return Method.PROGRAM
