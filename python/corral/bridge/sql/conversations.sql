@@ -325,6 +325,7 @@ ON CONFLICT DO NOTHING;
 
 -- name: due_notices
 -- $1 notices in backoff, $2 limit. A waiting sign is due again, for removal, when its job starts.
+-- A stop comes first, because its work goes on meanwhile.
 SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
   FROM bridge_room_notices AS n
  WHERE done_at IS NULL AND NOT notice_id = ANY ($1::text[])
@@ -335,7 +336,7 @@ SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_
            SELECT FROM bridge_delegations AS d
             WHERE d.event_id = n.reply_to AND d.ghost = n.ghost AND d.retry_at IS NULL
               AND (d.state = 'pending' OR d.wait_cause IS NOT NULL)))
- ORDER BY kind = 'waiting', kind = 'delayed', seq LIMIT $2;
+ ORDER BY kind NOT IN ('task_stopped', 'nothing_to_cancel'), kind = 'waiting', kind = 'delayed', seq LIMIT $2;
 
 -- name: unaddress_notice
 UPDATE bridge_room_notices SET ghost = '', room_id = '' WHERE notice_id = $1;

@@ -7,7 +7,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake.background import queries
-from corral.bridge.ledger import parked
+from corral.bridge.ledger import background, conversations, parked
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.core.clock import wall_ms
 from corral.core.wire import work
@@ -323,3 +323,12 @@ async def test_a_stop_that_does_not_arrive_is_reported_and_sent_again(
         await chat.wait_for_post("may go on", DIRECT)
     await chat.start()
     await chat.wait_for_post("Ended: the command `pytest`", DIRECT)
+
+
+async def test_a_stop_passes_other_notices(chat):
+    for kind in ("welcome", "task_stopped", "nothing_to_cancel"):
+        await chat.ledger.execute(
+            background.SQL["queue_stop"], kind, kind, *background.Owner(ROOM, "scout", ALICE)
+        )
+    due = await chat.ledger.fetch(conversations.SQL["due_notices"], [], 2)
+    assert [row["kind"] for row in due] == ["task_stopped", "nothing_to_cancel"]
