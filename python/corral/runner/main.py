@@ -128,6 +128,8 @@ class _Runner:
         if not self._failed:
             if restart_lock.is_restarting(options.socket.parent):
                 starter.expect_restart()
+            if runs.unfinished:
+                starter.check_for_reboot()
             await self._shut_down(runs, server)
             await starter.close()
         return EXIT_INTERNAL if self._failed else EXIT_OK

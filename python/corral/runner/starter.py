@@ -47,6 +47,7 @@ from corral.runner.runs.voice_run import VoiceRun
 from corral.runner.runs.wake import TamqRun
 from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
 from corral.runner.storage.directories import Channel, TurnFiles, remove_tree
+from corral.runner.supervision import reboots
 from corral.runner.supervision.cgroup import CgroupRoot
 from corral.runner.supervision.launcher import Launcher
 from corral.runner.supervision.store import RecordStore, RunRecord
@@ -257,6 +258,13 @@ class Starter:
     def expect_restart(self) -> None:
         for pool in self._pools.values():
             pool.is_restarting = True
+
+    def check_for_reboot(self) -> None:
+        """Count the machine's orderly shutdown as a restart. Call it before the runs stop."""
+        pools = [pool for pool in self._pools.values() if pool.plan.auto_continue]
+        if pools and reboots.is_machine_stopping():
+            for pool in pools:
+                pool.is_rebooting = True
 
     def forget_work(self, turn: str) -> None:
         if pool := self._pools.get(source_of(turn)):

@@ -67,6 +67,7 @@ class Pool:
     ) -> None:
         self.plan = plan
         self.is_restarting = False  # so the runner's shutdown counts as a kill
+        self.is_rebooting = False  # likewise, also in the next boot
         self.limits = launcher.limits
         self.spool = Spool(agent, source, channels)
         self.unanswered = Unanswered(channels, channels / f"questions-{agent}" / source, self.spool)
@@ -359,6 +360,8 @@ class Pool:
         for conversation in list(self._open.values()):
             self.end_question(conversation, RESTARTED)
         await self.wait_for_closing()
+        if self.is_rebooting:
+            self.work.flush_marks()
 
     async def list_clones(self) -> list[Clone]:
         return await self._checkouts.list_clones()

@@ -47,6 +47,7 @@ from corral.runner.replies.outcome import (
     with_attachments,
 )
 from corral.runner.runs.base_run import BaseRun
+from corral.runner.supervision import reboots
 from corral.runner.supervision.agent_process import MESSAGE_MAX_BYTES
 from corral.runner.tasks import report_errors
 
@@ -164,9 +165,7 @@ class AcpRun(BaseRun):
         leftovers = await self._settle_processes(conversation, result)
         is_shut_down = self._cause is Cause.STOP and result.outcome == RunOutcome.KILLED
         if is_shut_down:
-            conversation.work.leave_mark(
-                obstacle if self._pool.is_restarting else Obstacle.SHUTDOWN
-            )
+            conversation.work.leave_mark(self._judge_shutdown(conversation) or obstacle)
         if missing := _find_missing_program(conversation.connection, result):
             result = notice(RunOutcome.START_FAILED, missing)
         elif result.outcome == RunOutcome.EXIT_NONZERO:
@@ -176,6 +175,16 @@ class AcpRun(BaseRun):
         work = join_paragraphs(texts.describe_leftovers(leftovers), result.work.decode())
         result = add_facts(replace(result, work=work.encode()), leftovers=" ".join(leftovers))
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
+
+    def _judge_shutdown(self, conversation: Conversation) -> Obstacle | None:
+        """Return why the runner's shutdown does not count as a planned restart, if it does not."""
+        if not self._pool.is_rebooting:
+            return None if self._pool.is_restarting else Obstacle.SHUTDOWN
+        # The retry of a task that has rebooted the machine could reboot it again.
+        account = conversation.account
+        is_able = not conversation.connection.is_sandboxed and reboots.is_administrator()
+        is_recent = mono_s() < account.last_command_s + reboots.SUSPECT_S
+        return Obstacle.REBOOT if account.has_named_reboot or (is_able and is_recent) else None
 
     def _collect_output(self, conversation: Conversation) -> tuple[bytes, bytes]:
         """Return the ends of the agent's stdout and stderr, for the operator."""

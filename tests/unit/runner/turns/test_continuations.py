@@ -1,6 +1,7 @@
 """The runner affirms a safe stop only if no call runs or waiting can help, and guards a retry."""
 
 import json
+import os
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -9,8 +10,11 @@ from corral.core.clock import wall_ms
 from corral.core.wire.chats import Chat
 from corral.local.servers.wait import until_true
 from corral.runner.acp.session import forks
+from corral.runner.acp.work import work_log
 from corral.runner.protocol.messages import Go, Query, RunState
 from corral.runner.storage.directories import Channel
+from corral.runner.supervision import reboots
+from tests.harness.agents.lab import write_script
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.conftest import STUB
 
@@ -114,6 +118,46 @@ async def test_a_shutdown_is_a_safe_stop_only_in_a_restart_between_calls(
     runner.table.stop()
     await until_true(lambda: not runner.table.unfinished, WAIT_S, "the shutdown")
     await runner.start(command=CLAUDE, auto_continue=True)
+    runner.table.handle(Query(((prepared.turn, 1),)))
+    failure = (await runner.wait_for(RunState)).failure
+    assert (bool(failure.safe_stop_ms), failure.obstacle) == (not obstacle, obstacle)
+
+
+@pytest.mark.parametrize(
+    ("state", "step", "is_admin", "obstacle"),
+    [
+        ("stopping", "tool execute make", False, ""),
+        ("running", "tool execute make", False, "shutdown"),
+        ("stopping", START, False, "open_call"),
+        ("stopping", f"tool execute {'make; ' * 99}echo shutdown -r +5", False, "reboot"),
+        ("stopping", "tool execute ./upgrade", True, "reboot"),
+    ],
+    ids=["reboot", "service-only", "in-call", "named", "script"],
+)
+async def test_an_orderly_reboot_is_a_safe_stop_unless_the_agent_may_have_caused_it(
+    runner, monkeypatch, state, step, is_admin, obstacle
+):
+    def read_marks():
+        return [mark.read_text() for mark in runner.channels.glob("work-*/*/*.settled.txt")]
+
+    write_script(runner.folder / "bin/systemctl", f"echo {state}")
+    monkeypatch.setenv("PATH", str(runner.folder / "bin"))
+    monkeypatch.setattr(reboots, "SYSTEMD_FOLDER", runner.folder)
+    monkeypatch.setattr(reboots, "is_administrator", lambda: is_admin)
+    marks_at_sync = []
+    monkeypatch.setattr(os, "sync", lambda: marks_at_sync.extend(read_marks()))
+    ready = runner.folder / "ready"
+    await runner.start(command=CLAUDE, auto_continue=True)
+    prepared = await runner.prepare(f"{step}\nsync\ntouch {ready}\nawait-cancel")
+    runner.table.handle(Go(prepared.turn, 1))
+    await until_true(ready.exists, WAIT_S, "the first steps")
+    runner.check_for_reboot()
+    runner.table.stop()
+    await until_true(lambda: not runner.table.unfinished, WAIT_S, "the shutdown")
+    await runner.start(command=CLAUDE, auto_continue=True)
+    assert marks_at_sync == ([] if obstacle else [work_log.boot_id()])
+
+    monkeypatch.setattr(work_log, "boot_id", lambda: "the next boot")
     runner.table.handle(Query(((prepared.turn, 1),)))
     failure = (await runner.wait_for(RunState)).failure
     assert (bool(failure.safe_stop_ms), failure.obstacle) == (not obstacle, obstacle)

@@ -97,6 +97,12 @@ def summarise(update: Mapping[str, Any], cwd: Path, secrets: Secrets) -> dict[st
     return {name: _shorten_line(text.strip()) for name, text in facts.items() if text.strip()}
 
 
+def read_command(update: Mapping[str, Any]) -> str:
+    """Return the whole command, or else the title. It may hold secrets."""
+    arguments = dict(as_object(update.get("rawInput")))
+    return _take_command(arguments) or str(update.get("title") or "")
+
+
 def _shorten_line(text: str) -> str:
     line = make_visible(text[: SUMMARY_MAX_CHARS + 1]).replace("\n", r"\n")
     return line if len(line) <= SUMMARY_MAX_CHARS else f"{line[:SUMMARY_MAX_CHARS]}…"

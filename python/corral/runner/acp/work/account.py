@@ -29,6 +29,7 @@ from corral.runner.acp.work.request_processes import RequestProcesses
 from corral.runner.acp.work.work_log import CALLS_KEPT_MAX, Call, WorkLog
 from corral.runner.replies.redaction import Secrets
 from corral.runner.supervision.processes import read_arguments
+from corral.runner.supervision.reboots import names_reboot
 from corral.runner.vendors.default import Vendor
 from corral.runner.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn
 
@@ -82,6 +83,8 @@ class WorkAccount:
         self.prompter = Origin()  # of the latest prompt
         self.starter = Origin()  # of what the agent does between prompts, as far as is known
         self.unreported_turns = 0  # its own, since the producer was last told
+        self.has_named_reboot = False  # in a command
+        self.last_command_s = -math.inf  # when it last reported on one
         self.has_had_goal = False
         self.reports_subagents = False  # it has reported one
         self._last_ended: Origin | None = None  # of the item to which the agent may react
@@ -288,10 +291,16 @@ class WorkAccount:
             return None
         call.facts |= tool_calls.summarise(update, self._cwd, self._secrets)
         if call.runs_command:
-            self._has_run_command = True
+            self._note_command(tool_calls.read_command(update))
         if is_new and call.runs_command:
             self._disown_recent()
         return call
+
+    def _note_command(self, command: str) -> None:
+        self._has_run_command = True
+        self.last_command_s = mono_s()
+        if names_reboot(command):
+            self.has_named_reboot = True
 
     def _has_running_call(self) -> bool:
         return bool(self._list_running_calls())

@@ -5,11 +5,12 @@ is open, until the daemon has committed the prompt's reply or notice. The model'
 the calls that were never approved; `interruptions` stores it.
 
 With `auto_continue`, a mark beside the list says that no call is running. It names the boot, so
-it needs no flush: after a power loss it does not count.
+it needs no flush: after a power loss it does not count. Only an orderly reboot flushes it.
 """
 
 import asyncio
 import contextlib
+import os
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -40,6 +41,7 @@ FAILED = "Failed"
 STOPPED = "Stopped by the agent"
 STARTED = "Started, result unknown"
 
+_ANY_BOOT = b"flushed"
 _FROM_MODEL = ("agent_message_chunk", "agent_thought_chunk", "tool_call")
 _READ_ONLY = ("read", "search", "think", "switch_mode")
 # By kind: the verb of a finished call, and of any other.
@@ -70,7 +72,7 @@ class WorkStore:
         mark = self._locate(f"{turn}.settled")
         obstacle = self.read(f"{turn}.obstacle").decode(errors="replace") or Obstacle.NO_PROOF
         with contextlib.suppress(OSError):
-            if mark.read_bytes() == boot_id().encode():
+            if mark.read_bytes() in (boot_id().encode(), _ANY_BOOT):
                 return Failure(kind=Kind.KILLED, safe_stop_ms=int(mark.stat().st_mtime * 1000))
             if mark.stat().st_size:
                 obstacle = Obstacle.REBOOT
@@ -84,6 +86,18 @@ class WorkStore:
                 make_private(self._directory)
                 name = "obstacle" if obstacle else "settled"
                 self._locate(f"{turn}.{name}").write_text(obstacle or boot_id())
+
+    def flush_marks(self) -> None:
+        """Let this boot's marks count in the next one. Call it once the agents are gone."""
+        with contextlib.suppress(OSError):
+            found = self._directory.glob("*.settled.txt")
+            marks = [mark for mark in found if mark.read_bytes() == boot_id().encode()]
+            if marks:
+                os.sync()  # the sessions, and whatever the finished calls have written
+            for mark in marks:
+                stopped_ns = mark.stat().st_mtime_ns
+                write_durably(mark, _ANY_BOOT)
+                os.utime(mark, ns=(stopped_ns, stopped_ns))
 
     def write(self, turn: str, text: bytes) -> bool:
         """Return whether the list was stored."""

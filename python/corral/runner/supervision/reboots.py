@@ -1,0 +1,45 @@
+"""Tell the machine's orderly shutdown from a stop of the runner, and who may have asked for it."""
+
+import contextlib
+import grp
+import os
+import re
+import subprocess
+from pathlib import Path
+from typing import Final
+
+SYSTEMD_FOLDER = Path("/run/systemd/system")  # exists only where systemd is the init
+QUERY_TIMEOUT_S: Final = 3.0
+SUSPECT_S = 30.0  # from a script's request for a reboot to the runner's SIGTERM
+_ADMIN_GROUPS: Final = ("sudo", "wheel", "admin")
+_REBOOT: Final = re.compile(
+    r"\b(?:reboot|shutdown|poweroff|halt|kexec|telinit|init\s+[06])\b", re.IGNORECASE
+)
+
+
+def is_machine_stopping() -> bool:
+    """Ask systemd, and block meanwhile. Without its answer, the stop is an ordinary one."""
+    if not os.access(SYSTEMD_FOLDER, os.F_OK):
+        return False
+    command = ["systemctl", "is-system-running"]
+    try:
+        state = subprocess.run(
+            command, input=b"", capture_output=True, timeout=QUERY_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.SubprocessError):
+        return False
+    return state.stdout.strip() == b"stopping"
+
+
+def names_reboot(command: str) -> bool:
+    return _REBOOT.search(command) is not None
+
+
+def is_administrator() -> bool:
+    """Whether any script that this user runs outside a sandbox could reboot the machine."""
+    groups = {os.getegid(), *os.getgroups()}
+    for name in _ADMIN_GROUPS:
+        with contextlib.suppress(KeyError):
+            if grp.getgrnam(name).gr_gid in groups:
+                return True
+    return os.geteuid() == 0
