@@ -101,6 +101,14 @@ class WorkChain(ChainStack):
     async def wait_for_job(self, name):
         await until_true((self.lab.work / f"{name}.ticks").exists, PATIENCE_S, f"./job {name}")
 
+    def is_after_call(self, command):
+        """The mark is also there before the first call."""
+        for mark in self.lab.root.glob("channels/work-*/*/*.settled.txt"):
+            calls = mark.with_name(mark.name.replace(".settled", ""))
+            if calls.exists() and f"ran `{command}`" in calls.read_text():
+                return True
+        return False
+
     def observe(self):
         ticks = {path.name: path.stat().st_size for path in self.lab.work.glob("*.ticks")}
         return self.lab.count_requests(), ticks
@@ -251,17 +259,24 @@ async def test_a_subagents_usage_limit_is_a_failure(chain, chat):
 @pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
 async def test_a_kill_between_two_calls_is_retried(chain, chat, victim):
     await chat.ask(f"RUN{{{{echo {victim}}}}} THEN{{{{all done}}}} HOLD{{{{{victim}}}}}")
-
-    def is_after_call():
-        """The mark is also there before the first call."""
-        for mark in chain.lab.root.glob("channels/work-*/*/*.settled.txt"):
-            calls = mark.with_name(mark.name.replace(".settled", ""))
-            if calls.exists() and f"ran `echo {victim}`" in calls.read_text():
-                return True
-        return False
-
-    await until_true(is_after_call, PATIENCE_S, "the call's end")
+    await until_true(lambda: chain.is_after_call(f"echo {victim}"), PATIENCE_S, "the call's end")
     await chain.kill_part(victim)
+    await chat.sees("I will continue")
+    await chat.ask("!stop")
+    await chat.person.until(lambda: chat.posts("Canceled") + chat.posts("was stopped"), "the stop")
+
+
+async def test_a_kill_after_claude_has_stopped_its_server_is_retried(chain, chat):
+    if chain.agent == "codex":
+        return  # it has no such tool
+    steps = [
+        call("Bash", command="./job own", run_in_background=True),
+        call("TaskStop", task_id="@JOB"),
+        "RUN{{echo stopped}} THEN{{all done}} HOLD{{never}}",
+    ]
+    await chat.ask(" NEXT ".join(steps))
+    await until_true(lambda: chain.is_after_call("echo stopped"), PATIENCE_S, "the call's end")
+    await chain.kill_part("runner")
     await chat.sees("I will continue")
     await chat.ask("!stop")
     await chat.person.until(lambda: chat.posts("Canceled") + chat.posts("was stopped"), "the stop")
@@ -284,6 +299,33 @@ async def test_nothing_is_called_finished_without_its_marker(chain, chat, rng, k
     await chat.ask(f"go on after {name}")
     await chat.final(f"remembered: {victim}")
     assert STARTED in chain.lab.read_notes(f"go on after {name}")
+
+
+async def test_the_end_of_a_command_causes_one_turn(chain, chat):
+    earlier = len(chain.lab.prompts("Background work has ended"))
+    await chat.ask(f"WORD-woken {in_background(chain.agent, './job check; exit 1')} THEN{{{{ok}}}}")
+    await chat.final("ok")
+    (chain.lab.work / "check.go").touch()
+    await chat.final("remembered: woken")
+    await chain.assert_still()
+    wakes = chain.lab.prompts("Background work has ended")[earlier:]
+    assert len(wakes) == (chain.agent == "codex")  # Claude wakes itself
+    assert len(chat.posts("remembered: woken")) == 1
+    assert await chat.command("!status") == "No open requests in this room."
+
+
+async def test_codex_is_not_woken_for_a_result_that_it_has_fetched(chain, chat):
+    if chain.agent == "claude":
+        return  # it cannot poll
+    await chat.ask(in_background("codex", "./job polled") + " THEN{{one}}")
+    await chat.final("one")
+    poll = 'CALL{{write_stdin {"session_id": @JOB, "chars": "", "yield_time_ms": 20000} }}'
+    await chat.ask(poll + " THEN{{two}}")
+    await until_true(lambda: chain.lab.prompts("write_stdin"), PATIENCE_S, "the poll")
+    (chain.lab.work / "polled.go").touch()
+    await chat.final("two")
+    await chain.assert_still()
+    assert not chain.lab.prompts("ended: `./job polled`")
 
 
 async def test_a_limit_in_a_turn_of_its_own_is_a_failure(chain, chat):

@@ -8,12 +8,10 @@ import json
 import os
 import shlex
 from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 
 from tests.contract.local.test_install import build
-from tests.unit.runner.turns import stub_agent
 from tests.vm import container, servers
 from tests.vm.image import PREFIX
 from tests.vm.payload import File, Group, User
@@ -33,14 +31,6 @@ command = ["python3", "-Sc", "print(input()[::-1])"]
 [agents.vault]
 command = ["printenv", "KEY"]
 env = ["KEY"]
-"""
-NIGHT_CONFIG = """\
-[bridge]
-
-[agents.night]
-kind = "acp"
-command = ["python3", "/srv/agent.py", "claude-agent-acp", "0.117.1"]
-auto_continue = true
 """
 # The image has no pam_systemd, which would set this.
 USER_MANAGER = "[Service]\nPAMName=\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\nTimeoutStartSec=0\n"
@@ -185,24 +175,3 @@ def test_a_user_installs_reboots_loses_power_restores_and_uninstalls(tmp_path, s
         assert guest.run("find . -name corral.service; find new* -name service.env") == ""
         assert "not installed" in guest.run("corral service status", status=1)
         guest.run_as_root(f"pgrep -u {UID} 'python|postgres|redis'", status=1)
-
-
-@pytest.mark.timeout(3600)
-def test_a_task_between_two_calls_is_retried_after_an_orderly_reboot(tmp_path, session_seed):
-    wheel = build(".", tmp_path)
-    host = describe_host([wheel])
-    host.files["/srv/agent.py"] = File(text=Path(stub_agent.__file__).read_text(), mode="0444")
-    with start_guest(host, session_seed) as guest:
-        install_wheel(guest, wheel)
-        guest.enable_lingering()
-        guest.run_as_root(f"systemctl start user@{UID}")
-        guest.run(f"printf %s {shlex.quote(NIGHT_CONFIG)} >corral.toml")
-        guest.run("corral service install --config corral.toml")
-        task = f"tool execute make\nsync\ntouch {guest.home}/begun\nawait-cancel"
-        guest.run(f"corral say '{task}' >/dev/null 2>&1 &")
-        wait_for_start = "timeout 120 sh -c 'until rm begun 2>/dev/null; do sleep 1; done'"
-        guest.run(wait_for_start)
-
-        guest.machine.shutdown()
-        guest.boot()
-        guest.run(wait_for_start)

@@ -33,6 +33,7 @@ from corral.runner.acp.stopper import Stopper
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.tools.schedule_tool import ScheduleTool
 from corral.runner.acp.update_router import UpdateRouter
+from corral.runner.acp.waker import Waker
 from corral.runner.acp.work.account import WorkAccount
 from corral.runner.acp.work.record import WorkRecord
 from corral.runner.acp.workplace import Workplace
@@ -114,6 +115,7 @@ class Conversation:
             self.session.own_servers.append(self._hosts.describe_server())
             self.late.complete_message = self._hosts.name_refusals
         self.stopper = Stopper(self.connection, self.session, self.account)
+        self.waker = Waker(self)
         self._router = UpdateRouter(self, self._plan_modes, partial(on_activity, self))
         self.channel_name: bytes | None = None  # as its producer knows it
         self.has_only_commands = False  # its program was ended
@@ -506,6 +508,7 @@ class Conversation:
         self.work.end_prompt(finished=prompt.has_stop_reason and not was_aborted)
         if isinstance(prompt.result, AgentError):
             self._failures += 1
+            self.late.has_failed = True
             self.late.held_failure = None  # the request's own notice says enough
         elif prompt.is_running:
             self._failures = 0
@@ -594,6 +597,7 @@ class Conversation:
             request = prompt.follow_up  # the words of the denial
             text = request.prompt
             prompt.follow_up = None
+        await self.waker.cancel()
         await self.late.wait_until_silent()
         if prompt.is_cancelled:
             return "cancelled"
@@ -627,6 +631,7 @@ class Conversation:
         retry_notes.store_unseen(self.workplace.channel, prompt.transcript)
         self.late.begin_prompt(request.sender, request.origin.task)
         self.stopper.allow_tools()
+        self.waker.begin_prompt(request)
         may_continue = self._plan.auto_continue and self.connection.vendor.keeps_interrupted_calls
         self.work.begin_prompt(self.workplace.interruptions, may_continue=may_continue)
         if self._plan.schedule_tool:

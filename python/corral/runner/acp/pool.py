@@ -142,6 +142,9 @@ class Pool:
             return self._refuse_new_process(request, predecessors)
         if conversation not in self._unclaimed:
             return CHANNEL_BUSY
+        is_woken = conversation.waker.is_waking and conversation.question is None
+        if is_woken and not request.order.clears:
+            return CHANNEL_BUSY
         # While a question is open, other messages wait for its answer.
         if conversation.question is None or request.approval is not None:
             return None
@@ -231,6 +234,8 @@ class Pool:
 
     async def end_work(self, conversation: Conversation, chosen: list[Item]) -> dict[Item, Fate]:
         """End some of a conversation's background work, and spare the rest."""
+        for item in chosen:
+            item.is_stopped = True
         question = conversation.question
         is_busy = conversation not in self._unclaimed or bool(question and not question.late)
         stopper = conversation.stopper
@@ -554,6 +559,7 @@ class Pool:
             after = format_duration(limit_s)
             self.retire(conversation, f"its limit is {after}; see background_timeout_s")
         else:
+            conversation.waker.report_endings(has_program=not conversation.has_only_commands)
             self._set_timer(conversation)
             self._end_deferred(conversation)
 

@@ -83,6 +83,8 @@ class Stopper:
         self._account.begin_stop()
         if not is_own_turn:
             self._account.adopt_earlier_attempts()
+        if is_own_turn or self._account.processes.is_request_sent:
+            self._prevent_wakes(origin, ends_commands=not is_own_turn)
         goals = self._account.list_items(WorkKind.GOAL)
         is_senders = all(goal.origin.sender == origin.sender for goal in goals)
         # The model may have set a goal that shows in no turn yet.
@@ -91,6 +93,13 @@ class Stopper:
         await self.cancel_subagents([item for item in self._account.items if item.origin is origin])
         if is_own_turn:
             await self.cancel_turn()
+
+    def _prevent_wakes(self, origin: Origin, *, ends_commands: bool) -> None:
+        for item in self._account.list_unreported():
+            if item.origin is origin:
+                item.is_abandoned = True
+                if ends_commands:
+                    item.is_stopped = True
 
     async def end_goal(self) -> bool:
         if not await self._connection.end_goal(self._session.id):
@@ -120,6 +129,8 @@ class Stopper:
         may_go_on = is_unreported or account.has_work_inside
         leftovers = account.processes.list_leftovers(has_delegated=may_go_on)
         earlier = [] if is_closed else account.list_earlier_work()
+        if Leftover.EARLIER_ENDED in leftovers:
+            account.endings.take()
         if earlier and Leftover.EARLIER_RUN not in leftovers:
             leftovers.append(Leftover.EARLIER_WORK)
         is_askers = any(item.origin.sender == prompt.asker for item in earlier)
@@ -193,6 +204,8 @@ class Stopper:
     def end_program(self) -> None:
         self._connection.program.kill()
         items = self._account.items
+        for item in items:
+            item.wakes_agent = False
         self._account.remove([item for item in items if item.kind is not WorkKind.COMMAND])
 
     async def end_all(self) -> None:

@@ -14,7 +14,7 @@ from corral.runner.acp.work.record import SCHEDULES
 from corral.runner.acp.workplace import Workplace
 from corral.runner.protocol.messages import RunResult
 from corral.runner.replies.markdown import format_duration
-from corral.runner.replies.outcome import add_facts
+from corral.runner.replies.outcome import AgentError, add_facts
 from corral.runner.vendors.work_signs import Sign, Started, Turn, TurnFailed
 
 USE_SCHEDULES = "Use `!schedule` for later work."
@@ -53,6 +53,12 @@ class Reactions:
         if is_late:
             self.late.update_reservation()
 
+    def post_error(self, error: AgentError) -> None:
+        """Post the notice of a wake that has failed."""
+        written = self.late.transcript.text.decode(errors="replace").strip().rpartition("\n\n")[2]
+        echo = written if written in error.diagnosis else ""
+        self.late.post_failure(echo, self._describe_error(error))
+
     def _check_timer(self, timer: Started, prompt: Prompt) -> None:
         limit_s = self.connection.plan.background_timeout_s
         if not self.connection.has_timers:
@@ -72,8 +78,10 @@ class Reactions:
         return limit_s if prompt.is_running else limit_s - self.late.idle_s
 
     def _build_failure(self, error: str) -> RunResult:
-        result = self.connection.read_error(error).build_notice()
-        result = replace(result, stderr_tail=error.encode(errors="replace"))
+        return self._describe_error(self.connection.read_error(error))
+
+    def _describe_error(self, error: AgentError) -> RunResult:
+        result = replace(error.build_notice(), stderr_tail=error.diagnosis.encode(errors="replace"))
         result = add_facts(result, made_progress=self.account.log.has_progress)
         result = add_facts(result, task=self.account.cause.task)
         return allow_retry(result) if self.connection.plan.auto_continue else result

@@ -52,12 +52,26 @@ class WorkRun(TaskRun):
 
     async def _handle(self, conversation: Conversation, index: int) -> list[Entry]:
         conversation.account.scan(math.inf)
+        endings = conversation.account.endings
+        if self._query.action is Action.STOP_LOOPS:  # as after `!new`
+            waker = conversation.waker
+            waker.retired_ms = max(waker.retired_ms, self._query.before_ms)
         if self._query.action is Action.LIST:
-            fates = dict.fromkeys(conversation.account.items, Fate.RUNNING)
+            items = [*conversation.account.items, *self._list_wakes(endings.items)]
+            fates = dict.fromkeys(items, Fate.RUNNING)
         else:
+            wakes = self._list_wakes(endings.take(self._is_meant))
             chosen = [item for item in conversation.account.items if self._is_meant(item)]
             fates = await self._pool.end_work(conversation, chosen) if chosen else {}
+            fates |= dict.fromkeys(wakes, Fate.ENDED)
         return [_describe(item, index, fate) for item, fate in fates.items()]
+
+    def _list_wakes(self, ended: list[Item]) -> list[Item]:
+        """Return the turns that this work is about to cause, so that a stop can prevent them."""
+        if not (self._pool.plan.auto_continue and self._pool.plan.late_output):
+            return []
+        origins = dict.fromkeys(item.origin for item in ended)
+        return [Item(work.WorkKind.TURN, "", origin) for origin in origins]
 
     def _is_meant(self, item: Item) -> bool:
         query = self._query

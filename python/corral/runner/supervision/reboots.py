@@ -5,12 +5,10 @@ import grp
 import os
 import re
 import subprocess
-from pathlib import Path
 from typing import Final
 
-SYSTEMD_FOLDER = Path("/run/systemd/system")  # exists only where systemd is the init
 QUERY_TIMEOUT_S: Final = 3.0
-SUSPECT_S = 30.0  # from a script's request for a reboot to the runner's SIGTERM
+SUSPECT_S: Final = 30.0  # from a script's request for a reboot to the runner's SIGTERM
 _ADMIN_GROUPS: Final = ("sudo", "wheel", "admin")
 _REBOOT: Final = re.compile(
     r"\b(?:reboot|shutdown|poweroff|halt|kexec|telinit|init\s+[06])\b", re.IGNORECASE
@@ -19,8 +17,6 @@ _REBOOT: Final = re.compile(
 
 def is_machine_stopping() -> bool:
     """Ask systemd, and block meanwhile. Without its answer, the stop is an ordinary one."""
-    if not os.access(SYSTEMD_FOLDER, os.F_OK):
-        return False
     command = ["systemctl", "is-system-running"]
     try:
         state = subprocess.run(

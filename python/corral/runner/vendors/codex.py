@@ -178,6 +178,9 @@ class Codex(Vendor):
             return [TurnFailed(error)]
         return codex_work.read_update(update)
 
+    def has_read_result(self, session_file: Path, call_id: str) -> bool:
+        return codex_work.is_collected(session_file, call_id)
+
     def is_program_lost(self, text: str, data: Mapping[str, Any]) -> bool:
         return text.startswith(_EXIT_CODE) and "restartable" in data
 

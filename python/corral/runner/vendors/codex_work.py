@@ -1,12 +1,15 @@
 """Read Codex's subagents and turns from its updates. Nothing reports a goal but its turns."""
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final
 
 from corral.core.shapes import as_object
 from corral.core.wire.work import WorkKind
+from corral.runner.vendors.session_files import read_entries
 from corral.runner.vendors.work_signs import Ended, Result, Sign, Started, Turn, TurnFailed
 
+HISTORY_MAX_BYTES: Final = 2 * 1024 * 1024
 # The values of an activity's kind, and of an agent's state in the older tools. Others mean "runs".
 _RESULTS: Final = {
     "completed": Result.FINISHED,
@@ -75,3 +78,21 @@ def _read_subagent(key: str, state: str, name: str, call_id: str) -> Sign:
     if state in _RESULTS:
         return Ended(key, _RESULTS[state])
     return Started(WorkKind.SUBAGENT, key, name, call_id)
+
+
+def is_collected(session_file: Path, call_id: str) -> bool:
+    """Whether the model has polled a command to its end. The adapter reports no polls.
+
+    The session's state lists a command until then. Its changes are stored as merge patches.
+    """
+    process_id = ""
+    removed: set[str] = set()
+    for entry in read_entries(session_file, tail=True, max_bytes=HISTORY_MAX_BYTES):
+        match entry.get("payload"):
+            case {"item": {"id": str(key), "process_id": str(found)}} if key == call_id:
+                process_id = found
+            case {"state": {"command_sessions": {"sessions": dict(sessions)}}}:
+                removed.update(key for key, state in sessions.items() if state is None)
+            case {"state": {"command_sessions": None}} if process_id:
+                return True
+    return process_id in removed

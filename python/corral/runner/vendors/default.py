@@ -172,6 +172,10 @@ class Vendor:
     has_goals = False  # it has `/goal`, and its adapter `_session/goal`
     pursues_goals_alone = False  # by starting turns, also after a session is restored
 
+    def has_read_result(self, session_file: Path, call_id: str) -> bool:
+        """Whether the model has fetched the result of a command that had outlived its turn."""
+        return False
+
     def describe_session(
         self, environment: Mapping[str, str], *, has_timers: bool
     ) -> dict[str, object]:

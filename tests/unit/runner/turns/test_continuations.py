@@ -142,7 +142,6 @@ async def test_an_orderly_reboot_is_a_safe_stop_unless_the_agent_may_have_caused
 
     write_script(runner.folder / "bin/systemctl", f"echo {state}")
     monkeypatch.setenv("PATH", str(runner.folder / "bin"))
-    monkeypatch.setattr(reboots, "SYSTEMD_FOLDER", runner.folder)
     monkeypatch.setattr(reboots, "is_administrator", lambda: is_admin)
     marks_at_sync = []
     monkeypatch.setattr(os, "sync", lambda: marks_at_sync.extend(read_marks()))

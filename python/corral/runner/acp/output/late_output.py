@@ -16,6 +16,7 @@ from corral.core.clock import mono_s
 from corral.runner.acp.output.background import Background
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.work.account import WorkAccount
+from corral.runner.acp.work.endings import describe_endings
 from corral.runner.acp.work.items import Item, Origin, describe_lost
 from corral.runner.protocol.late import RateLimit, Route
 from corral.runner.protocol.messages import Late, PrepareRequest, RunOutcome, RunResult
@@ -69,11 +70,12 @@ class LateOutput:
         self._after_turn = ""
         self._after_attempt = 0
         self.held_failure: RunResult | None = None  # of its own turn; it follows the next reply
+        self.has_failed = False  # a turn has, and only commands have followed it
         self._posted_s = 0.0
         self._failure = ("", 0)  # the cause of the last post, if that was a failure
         self._rate = RateLimit(plan.late_per_hour_max)
         self._reserved: Path | None = None
-        self._reserved_work = ""  # what that notice lists
+        self._reserved_result: RunResult | None = None
         self._began_s: float | None = None  # of the message in progress
         self._ignores_updates = False
         self._timer: asyncio.TimerHandle | None = None
@@ -151,6 +153,30 @@ class LateOutput:
         if any(item.origin is account.prompter for item in account.items):
             account.starter = account.prompter
 
+    def begin_wake(self, origin: Origin, request: PrepareRequest) -> Item:
+        """Send further output to this request's sender, and return the turn that begins."""
+        self.flush()
+        self._route = Route(request.sender, request.channel, request.thread)
+        turn = self._account.begin_wake(origin)
+        self.update_reservation()
+        return turn
+
+    def end_wake(self, turn: Item) -> None:
+        self._account.end_wake(turn)
+        self.flush()
+        if self._account.unreported_turns and not self.has_failed:
+            self.post_nothing()
+        self.update_reservation()
+
+    def post_ending(self, text: str, request: PrepareRequest | None) -> None:
+        """Tell the sender of the request, if that is known, that its work has ended."""
+        route = self._route
+        if request is not None:
+            self._route = Route(request.sender, request.channel, request.thread)
+        self._store(self._spool.new_id(), self._build_reply(text))
+        self._route = route
+        self.update_reservation()
+
     def report_silent_turns(self) -> None:
         """Budgets and access are checked at each post, so silent turns post nothing visible."""
         is_due = mono_s() >= self._posted_s + SILENT_TURNS_MAX_S
@@ -218,6 +244,8 @@ class LateOutput:
         self._began_s = None
         self.transcript.adopt_tool_calls(finished)
         self._account.scan(0.0 if finished.has_answer else REPORT_GRACE_S)
+        if finished.has_answer and not self._account.vendor.reports_all_calls:
+            self._account.endings.take()  # an unknown agent may have woken itself
         self.post_transcript(finished)
         self.update_reservation()
 
@@ -244,6 +272,8 @@ class LateOutput:
 
     def post(self, turn: str, result: RunResult) -> None:
         self._rate.record(mono_s())
+        if result.outcome == RunOutcome.AGENT_ERROR:
+            self.has_failed = True
         self._failure = (result.failure.kind, result.failure.resets_at_ms)
         self._store(turn, result)
 
@@ -280,30 +310,42 @@ class LateOutput:
             reserved = self._reserved
             self._reserved = None
         self.flush()
+        if ended := self._account.endings.take():
+            self.post_ending(describe_endings(ended), None)
         self.update_reservation()
         if stopped_because:
-            self._spool.add(self._build_notice(stopped_because), reserved)
+            stop = self._describe_stop(stopped_because)
+            self._spool.add(self._build_event(self._spool.new_id(), stop), reserved)
 
     def update_reservation(self) -> None:
         """Keep the notice that a kill would leave true."""
-        work = describe_lost(self._account.list_background())
-        if self._has_work_to_lose and (self._reserved is None or work != self._reserved_work):
-            lost = self._build_notice("the runner was restarted")
-            self._reserved = self._spool.reserve(lost, self._reserved)
-            self._reserved_work = work
-        elif self._reserved is not None and not self._has_work_to_lose:
+        ended = self._account.endings.items
+        if self._has_work_to_lose:
+            self._reserve(self._describe_stop("the runner was restarted"))
+        elif self.enabled and ended:
+            self._reserve(self._build_reply(describe_endings(ended)))
+        elif self._reserved is not None:
             self._spool.discard(self._reserved)
             self._reserved = None
+
+    def _reserve(self, result: RunResult) -> None:
+        if self._reserved is None or result != self._reserved_result:
+            event = self._build_event(self._spool.new_id(), result)
+            self._reserved = self._spool.reserve(event, self._reserved)
+            self._reserved_result = result
 
     def _end_after(self, delay_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(delay_s, self.end_message)
 
-    def _build_notice(self, reason: str) -> Late:
-        work = describe_lost(self._account.list_background())
-        result = replace(notice(RunOutcome.BACKGROUND_STOPPED, reason), work=work.encode())
-        return self._build_event(self._spool.new_id(), result)
+    def _describe_stop(self, reason: str) -> RunResult:
+        work = describe_lost([*self._account.list_background(), *self._account.endings.items])
+        return replace(notice(RunOutcome.BACKGROUND_STOPPED, reason), work=work.encode())
+
+    def _build_reply(self, text: str) -> RunResult:
+        cut = text.encode(errors="replace")[: self._plan.output.reply_max_bytes]
+        return RunResult(RunOutcome.COMPLETED, cut.decode(errors="ignore").encode(), "", went=True)
 
     def _build_event(self, turn: str, result: RunResult) -> Late:
         return Late(

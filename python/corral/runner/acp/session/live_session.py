@@ -106,6 +106,11 @@ class Session:
         file = self._find_file(self.id)
         return file is not None and self._connection.vendor.ends_in_terminal(file)
 
+    def has_read(self, call_id: str) -> bool:
+        """Whether the model is known to have the result of this call's background command."""
+        file = self._find_file(self.id)
+        return file is not None and self._connection.vendor.has_read_result(file, call_id)
+
     async def _leave_visited(
         self, opener: SessionOpener, *, may_lose: bool = True
     ) -> tuple[str, str]:

@@ -22,7 +22,7 @@ from typing import Any
 from corral.core.clock import mono_s, wall_ms
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.tools import tool_calls
-from corral.runner.acp.work import commands
+from corral.runner.acp.work import commands, endings
 from corral.runner.acp.work.commands import Tree
 from corral.runner.acp.work.items import Item, Origin
 from corral.runner.acp.work.request_processes import RequestProcesses
@@ -30,11 +30,13 @@ from corral.runner.acp.work.work_log import CALLS_KEPT_MAX, Call, WorkLog
 from corral.runner.replies.redaction import Secrets
 from corral.runner.supervision.processes import read_arguments
 from corral.runner.supervision.reboots import names_reboot
-from corral.runner.vendors.default import Vendor
+from corral.runner.vendors.default import Mark, Vendor
+from corral.runner.vendors.registry import has_mark
 from corral.runner.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn
 
 SETTLE_MS = 1000  # for the last processes of a reported call to exit
 DISMISSAL_MS = 10_000  # likewise, for those of a command that the agent has stopped
+UNNAMED_MIN_MS = 5000  # a shorter process that no call has named may be the agent's own
 SETTLE_SCAN_S = 0.05
 GOAL_PAUSE_MS = 5000  # between two turns for a goal
 TIMER_DELAY_MS = 120_000  # a timer can fire this long after its time
@@ -49,6 +51,10 @@ class _OpenCall:
     is_own: bool  # it belongs to no prompt
     is_background: bool = False  # as its vendor says
     has_item: bool = False  # its processes are listed already
+    id: str = ""
+    is_subagents: bool = False
+    detaches: bool = False  # see `endings`
+    kills: bool = False
 
     @property
     def runs_command(self) -> bool:
@@ -80,6 +86,7 @@ class WorkAccount:
         self.processes = RequestProcesses()
         self.log = WorkLog(self._secrets, cwd)
         self.items: list[Item] = []
+        self.endings = endings.Endings()
         self.prompter = Origin()  # of the latest prompt
         self.starter = Origin()  # of what the agent does between prompts, as far as is known
         self.unreported_turns = 0  # its own, since the producer was last told
@@ -92,6 +99,8 @@ class WorkAccount:
         self._is_prompting = False
         self._is_prompt_lost = False
         self._is_frozen = False
+        self._is_woken = False  # see `waker`
+        self._kill_ended_ms = 0  # of its latest call that signals processes
         self._is_turn_open = False
         self._has_turn_ended = False  # since the prompt was sent
         self._is_own_turn_next = False  # it began before the prompt's response was read
@@ -120,7 +129,7 @@ class WorkAccount:
     @property
     def is_working(self) -> bool:
         """Whether work runs, or has just ended, so that the agent may still react to it."""
-        return self.has_own_calls or mono_s() < self._reacts_until_s
+        return self.has_own_calls or bool(self.endings.items) or mono_s() < self._reacts_until_s
 
     @property
     def has_running_work(self) -> bool:
@@ -130,7 +139,7 @@ class WorkAccount:
     @property
     def owes_report(self) -> bool:
         """Whether the agent has yet to react to the end of its work."""
-        return self._owes_report and self.is_working
+        return self._owes_report and mono_s() < self._reacts_until_s
 
     @property
     def may_change_files(self) -> bool:
@@ -144,6 +153,10 @@ class WorkAccount:
 
     def list_items(self, *kinds: WorkKind) -> list[Item]:
         return [item for item in self.items if item.kind in kinds]
+
+    def list_unreported(self) -> list[Item]:
+        """Return the running items, and the ended ones that may still cause a turn."""
+        return [*self.items, *self.endings.items]
 
     def list_background(self) -> list[Item]:
         """Leave out the work of a running or interrupted prompt, whose own notice lists it."""
@@ -225,12 +238,40 @@ class WorkAccount:
         """Commands that still run are background work now, even if their calls are open."""
         self._adopt(self._assign_processes())
         self._open_calls.clear()
+        self._mark_survivors()
         self._is_prompting = False
         self._is_prompt_lost = self._has_died()
         self._await_goal_turn()
         if self._is_own_turn_next and self._is_turn_open:
             self._begin_own_turn()
         self._review(0.0)
+
+    def begin_wake(self, origin: Origin) -> Item:
+        """Count the runner's next prompt as an own turn for this request, and return the turn."""
+        self.starter = origin
+        self.unreported_turns += 1
+        self._is_woken = True
+        self.expect_turn()
+        turn = self._add(WorkKind.TURN, "")
+        self._review(math.inf)
+        return turn
+
+    def end_wake(self, turn: Item) -> None:
+        self._is_woken = False
+        self._adopt(self._assign_processes())
+        self._open_calls = {key: one for key, one in self._open_calls.items() if one.is_subagents}
+        self._mark_survivors()
+        self.items = [item for item in self.items if item is not turn]
+        for item in self.list_unreported():
+            if item.origin is turn.origin and (turn.is_stopped or turn.is_abandoned):
+                item.is_abandoned = True
+        if self._is_own_turn_next and self._is_turn_open:
+            self._begin_own_turn()
+        self._review(0.0)
+
+    def _mark_survivors(self) -> None:
+        for item in self.items:
+            item.has_outlived_turn = True
 
     # ------------------------------------------------------------ evidence
 
@@ -252,8 +293,12 @@ class WorkAccount:
         call_id = str(update.get("toolCallId"))
         call = self._track_call(call_id, update)
         self.apply(signs)
+        self._follow_command(call_id, update)
         if call is not None and update.get("status") in ("completed", "failed"):
             del self._open_calls[call_id]
+            if call.kills:
+                self._kill_ended_ms = wall_ms()
+                self._scan_soon()
             if call.runs_command:
                 self._find_survivors(call, self.log.find_call(call_id) if is_logged else None)
             elif self._is_prompting and (call.is_own or self.items):
@@ -277,7 +322,7 @@ class WorkAccount:
                     self._begin_turn()
                 case Turn.ENDED:
                     self._end_turn()
-                case Turn.WAS_TIMED if not self._is_prompting:
+                case Turn.WAS_TIMED if not (self._is_prompting or self._is_woken):
                     self._note_timer()
         self._review(math.inf)
 
@@ -285,18 +330,49 @@ class WorkAccount:
         kind = update.get("sessionUpdate")
         is_new = kind == "tool_call"
         if is_new and (call_id in self._open_calls or len(self._open_calls) < CALLS_KEPT_MAX):
-            self._open_calls[call_id] = _OpenCall({}, is_own=not self._is_prompting)
+            self._open_calls[call_id] = _OpenCall({}, is_own=not self._is_prompting, id=call_id)
+            self._open_calls[call_id].is_subagents = has_mark(update, Mark.SUBAGENT)
         call = self._open_calls.get(call_id)
         if call is None or kind not in ("tool_call", "tool_call_update"):
             return None
         call.facts |= tool_calls.summarise(update, self._cwd, self._secrets)
         if call.runs_command:
-            self._note_command(tool_calls.read_command(update))
+            self._note_command(call, tool_calls.read_command(update))
         if is_new and call.runs_command:
             self._disown_recent()
         return call
 
-    def _note_command(self, command: str) -> None:
+    def _follow_command(self, call_id: str, update: Mapping[str, Any]) -> None:
+        """Apply an update to the item of its call, which may be an earlier prompt's."""
+        for item in self.list_unreported():
+            if item.call_id != call_id:
+                continue
+            if update.get("sessionUpdate") == "tool_call":  # some models give all calls one id
+                item.call_id = ""
+            elif update.get("status") in ("completed", "failed"):
+                self._end_call_of(item, update)
+
+    def _end_call_of(self, item: Item, update: Mapping[str, Any]) -> None:
+        if item.is_detached:
+            return
+        item.exit_status = endings.read_exit_status(update)
+        if item in self.items:
+            self._record_ending(item)
+            item.is_awaited = False  # what is left of it is a tool's daemon
+
+    def _record_ending(self, item: Item) -> None:
+        is_killing = any(call.kills for call in self._open_calls.values() if not call.has_item)
+        has_killed = wall_ms() < self._kill_ended_ms + SETTLE_MS
+        has_failed = item.exit_status in range(1, 128)  # higher ones stand for a signal
+        if (is_killing or has_killed) and not has_failed and item.seen_ms >= item.counts_from_ms:
+            item.is_dismissed = True
+        self.endings.add(item)
+
+    def _note_command(self, call: _OpenCall, command: str) -> None:
+        if endings.detaches_work(command):
+            call.detaches = True
+        if endings.kills_work(command):
+            call.kills = True
         self._has_run_command = True
         self.last_command_s = mono_s()
         if names_reboot(command):
@@ -323,7 +399,10 @@ class WorkAccount:
         known = self.list_items(WorkKind.COMMAND)
         left = commands.assign_processes(known, table)
         for item in known:
-            if not item.processes:
+            if item.processes:
+                item.seen_ms = wall_ms()
+            else:
+                self._record_ending(item)
                 self._drop_command(item)
         return commands.group_trees(left, self.processes.agent_sessions)
 
@@ -331,10 +410,20 @@ class WorkAccount:
         """Make an item of each command. Open calls give theirs a name, oldest first."""
         calls = self._list_running_calls()
         for call, tree in zip(calls, trees, strict=False):
-            self._add_command([tree], call.text)
+            self._attribute(self._add_command([tree], call.text), call)
             call.has_item = True
         for tree in trees[len(calls) :]:
-            self._add_command([tree])
+            item = self._add_command([tree])
+            item.is_awaited = not (item.is_helper or commands.is_daemon(tree))
+            item.counts_from_ms = wall_ms() + UNNAMED_MIN_MS
+
+    def _attribute(self, item: Item, call: _OpenCall) -> None:
+        item.call_id = call.id
+        item.is_detached = call.detaches
+        item.is_awaited = not call.is_subagents  # the subagent waits for it
+        is_open = call.id in self._open_calls and not call.detaches
+        is_tracked = is_open or call.is_background or "background" in call.facts
+        item.wakes_agent = is_tracked and self.vendor.marks_own_cycles
 
     def _drop_command(self, item: Item) -> None:
         self.items.remove(item)
@@ -365,6 +454,10 @@ class WorkAccount:
         if trees:
             item = self._add_command(trees, reported.text)
             item.call = call
+            self._attribute(item, reported)
+            if not (reported.detaches or reported.is_background or "background" in reported.facts):
+                item.counts_from_ms = wall_ms() + SETTLE_MS
+                item.is_awaited = item.is_awaited and not all(map(commands.is_daemon, trees))
             if call is not None and not reported.is_background:
                 call.is_outlived = True
                 self._let_settle(item)
@@ -375,7 +468,7 @@ class WorkAccount:
         for item in self.list_items(WorkKind.COMMAND):
             has_shell = any(pid in item.sessions for pid, _ in item.processes)
             is_new = item.is_unnamed and wall_ms() < item.started_ms + SETTLE_MS
-            if is_new or (has_shell and wall_ms() < item.settles_ms):
+            if is_new or (has_shell and not item.is_detached and wall_ms() < item.settles_ms):
                 self._drop_command(item)
 
     def _let_settle(self, item: Item) -> None:
@@ -391,12 +484,16 @@ class WorkAccount:
         self.scan(math.inf)
         is_exiting = any(item.is_dismissed for item in self.items)
         awaits_exit = is_exiting and wall_ms() < self._dismissed_ms + DISMISSAL_MS
-        if awaits_exit or any(wall_ms() < item.settles_ms for item in self.items):
+        has_killed = bool(self.items) and wall_ms() < self._kill_ended_ms + SETTLE_MS
+        if awaits_exit or has_killed or any(wall_ms() < item.settles_ms for item in self.items):
             self._scan_soon()
 
     def _await_command(self, sign: Started) -> None:
         if sign.call_id in self._open_calls:
             self._open_calls[sign.call_id].is_background = True
+        for item in self.items:
+            if item.call_id and item.call_id == sign.call_id:
+                item.wakes_agent = True
         if call := self.log.find_call(sign.call_id):
             call.is_outlived = True
             if len(self._awaited) < ITEMS_MAX:
@@ -421,6 +518,8 @@ class WorkAccount:
             item.call = call
         if sign.kind is WorkKind.SUBAGENT:
             self.reports_subagents = True
+            item.is_awaited = True
+            item.wakes_agent = self.vendor.marks_own_cycles
         if sign.kind is WorkKind.TIMER:
             self._has_had_timer = True
         if sign.kind is WorkKind.GOAL:
@@ -433,6 +532,9 @@ class WorkAccount:
             self.items.remove(item)
             self._note_end(item)
             call = item.call
+            is_idle = not (self._is_prompting or self._is_turn_open)
+            if is_idle and sign.result is Result.FINISHED:  # a failure has its own notice
+                self.endings.add(item)
         trees = self._assign_processes()
         if not self._has_running_call():  # a subagent may have left commands
             self._adopt(trees)
@@ -450,12 +552,16 @@ class WorkAccount:
             self._scan_soon()
         elif survivor is not None and sign.result is Result.FINISHED:
             self._let_settle(survivor)
+            survivor.wakes_agent = False
+            survivor.is_awaited = survivor.is_awaited and survivor.is_detached
+            survivor.counts_from_ms = survivor.settles_ms
         elif survivor is None:
             self.log.settle(call, has_failed=sign.result is Result.FAILED)
 
     def _begin_turn(self) -> None:
         self._is_turn_open = True
-        if self._is_prompting:
+        self.endings.take(lambda item: item.kind is WorkKind.SUBAGENT)  # any turn gets its result
+        if self._is_prompting or self._is_woken:
             self._is_own_turn_next = self._has_turn_ended
         else:
             self._begin_own_turn()
@@ -472,10 +578,15 @@ class WorkAccount:
     def _end_turn(self) -> None:
         self._is_turn_open = False
         self._has_turn_ended = True
+        if self._is_woken:
+            return
         if self.list_items(WorkKind.TURN):
             self._owes_report = False
         self.items = [item for item in self.items if item.kind is not WorkKind.TURN]
         if not self._is_prompting:
+            if self._has_running_call():
+                self._adopt(self._assign_processes())
+            self._mark_survivors()
             self._await_goal_turn()
 
     def _await_goal_turn(self) -> None:
@@ -529,6 +640,4 @@ class WorkAccount:
 
 
 def _calls_for_report(item: Item) -> bool:
-    """An unnamed or settling process may be no work at all, so its end is no news."""
-    is_doubtful = item.is_unnamed or wall_ms() < item.settles_ms
-    return not (is_doubtful or item.is_dismissed or item.kind is WorkKind.TURN)
+    return item.wakes_agent and not (item.is_dismissed or item.is_stopped)

@@ -39,3 +39,8 @@ def is_orphan(tree: Tree, agent_sessions: Collection[int]) -> bool:
     """Whether the shell that started it has exited, so that no open call can be waiting for it."""
     first = tree[0]
     return first.session not in agent_sessions and first.session != first.pid
+
+
+def is_daemon(tree: Tree) -> bool:
+    """Whether a process that has outlived its call has also left that call's session."""
+    return tree[0].session == tree[0].pid

@@ -35,7 +35,18 @@ class Item:
     call: Call | None = None  # that started it, if a prompt made that call
     is_stop_deferred: bool = False  # it ends as soon as no other work would end with it
     is_session: bool = False  # of a subagent: `session/cancel` takes its key
+    # Whether its end is news, and for whom:
+    is_awaited: bool = False  # the model has asked for it, and nobody has been told of its end
+    has_outlived_turn: bool = False
+    wakes_agent: bool = False  # the agent tracks it, and starts a turn at its end
+    is_stopped: bool = False  # by the runner
+    is_abandoned: bool = False  # its task was stopped, and has left it running
     # Of a command:
+    call_id: str = ""  # of the call that has started it
+    is_detached: bool = False  # its call's end and exit status are not its own
+    exit_status: int | None = None
+    seen_ms: int = 0  # when it was last seen alive
+    counts_from_ms: int = 0  # if it is gone by then, it was no work of its own
     processes: set[Key] = field(default_factory=set)
     sessions: set[int] = field(default_factory=set)
     is_unnamed: bool = False  # no call has named it, so `text` is a command line from /proc

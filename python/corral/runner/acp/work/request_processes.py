@@ -38,6 +38,10 @@ class RequestProcesses:
         return bool(self._own)
 
     @property
+    def is_request_sent(self) -> bool:
+        return self._earlier is not None
+
+    @property
     def has_ended_any(self) -> bool:
         return bool(self._selected)
 

@@ -1,0 +1,164 @@
+"""When work that has outlived its reply ends, the agent gets one turn or the person one notice."""
+
+import json
+import os
+import shutil
+import signal
+
+import pytest
+
+from corral.core.wire.chats import Chat
+from corral.core.wire.work import Action
+from corral.local.servers.wait import until_true
+from corral.runner.acp import pool, waker
+from corral.runner.acp.work import account, endings
+from corral.runner.protocol.messages import CHANNEL_BUSY, Late
+from corral.runner.vendors import codex_work
+from tests.unit.runner.runner_host import WAIT_S
+from tests.unit.runner.turns.test_background_work import (
+    CHANNEL,
+    CLAUDE,
+    CODEX,
+    MOVED,
+    SLEEP,
+    ask,
+    run_call,
+    say,
+    subagent,
+    update,
+)
+from tests.unit.runner.turns.test_late_output import commit
+from tests.unit.runner.turns.test_stops import is_alive
+
+JOB = update("tool_call", kind="execute", rawInput={"command": "job"}) + f"\nsync\n{SLEEP}"
+DAEMON = "sh setsid -f sh -c 'echo $$; exec sleep 600 >&-' 2>&-"
+ENDED = "Background work has ended: `job`."
+
+
+@pytest.fixture(autouse=True)
+def _hurry(monkeypatch):
+    monkeypatch.setattr(pool, "BACKGROUND_SCAN_S", 0.01)
+    monkeypatch.setattr(endings, "GATHER_MS", 0)
+    monkeypatch.setattr(account, "SETTLE_MS", 0)
+
+
+async def start(runner, **settings):
+    await runner.start(**{"command": CODEX, "late_output": True, "auto_continue": True} | settings)
+
+
+async def end(pid):
+    os.kill(int(pid), signal.SIGKILL)
+    await until_true(lambda: not is_alive(int(pid)), WAIT_S, "the command's end")
+
+
+async def read_late(runner):
+    return (await runner.wait_for(Late)).result.reply.decode()
+
+
+async def test_the_agent_gets_an_own_turn_with_the_exit_status_for_the_works_sender(runner):
+    await start(runner)
+    await say(runner, JOB)
+    report = update(status="failed", _meta={"terminal_exit": {"exit_code": 1}})
+    await say(runner, f"{SLEEP}\n{report}", b"bob")
+    late = await runner.wait_for(Late)
+    assert b"`job` (exit status 1). Check the result" in late.result.reply
+    assert (late.sender, late.result.own_turns) == (b"ada", 1)
+
+
+async def test_items_that_end_together_share_a_turn(runner):
+    await start(runner)
+    reply = await say(runner, f"{subagent('started')}\n{JOB}\nend\n{subagent('completed')}\nsync")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(endings, "GATHER_MS", 600_000)
+        await end(reply)
+        runner.resume_agent()
+        while len(await ask(runner, Action.LIST)) > 1:
+            pass
+    woken = await read_late(runner)
+    assert "`job`" in woken
+    assert "the subagent `helper`" in woken
+
+
+@pytest.mark.parametrize("cause", ["setting", "schedule", "new", "failure"])
+async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, cause):
+    await start(runner, auto_continue=cause != "setting")
+    chat = Chat("room", unprompted=cause == "schedule").encode().encode()
+    pid = await runner.say(JOB, channel=CHANNEL, chat=chat)
+    if cause == "new":
+        await ask(runner, Action.STOP_LOOPS)
+    if cause == "failure":
+        await runner.run("error 529")
+        await say(runner, "!mode")
+    await end(pid)
+    assert await read_late(runner) == ENDED
+    assert ENDED in await say(runner, "show prompt")
+
+
+@pytest.mark.parametrize("cause", ["stop", "late-stop", "kill", "daemon", "tracked"])
+async def test_some_endings_are_no_news(runner, monkeypatch, cause):
+    await start(runner, command=CLAUDE if cause == "tracked" else CODEX)
+    steps = {"daemon": run_call("build", DAEMON), "tracked": run_call("job", SLEEP, MOVED)}
+    pid = await say(runner, steps.get(cause, JOB))
+    with monkeypatch.context() as patch:
+        patch.setattr(endings, "GATHER_MS", 600_000)
+        if cause == "kill":
+            patch.setattr(account, "SETTLE_MS", 600_000)
+            wait = f"while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
+            await say(runner, run_call(f"kill {pid}", "sync", f"sh kill {pid}; {wait}"))
+        elif cause != "stop":
+            await end(pid)
+        if "stop" in cause:
+            assert await ask(runner, Action.STOP)
+        control = await say(runner, run_call("setsid next &", DAEMON))
+    await end(control)
+    assert "has ended: `setsid next &`. Check" in await read_late(runner)
+
+
+async def test_a_task_is_woken_a_limited_number_of_times(runner, monkeypatch):
+    monkeypatch.setattr(waker, "WAKE", JOB.replace("{", "{{").replace("}", "}}"))
+    monkeypatch.setattr(waker, "WAKES_MAX", 1)
+    await start(runner)
+    await end(await say(runner, JOB))
+    late = await runner.wait_for(Late)
+    await end(late.result.reply)
+    assert (await commit(runner, late)).result.reply.decode() == f"{ENDED} {waker.EXHAUSTED}"
+
+
+async def test_a_wake_asks_for_approval_delays_requests_and_can_be_stopped(runner, monkeypatch):
+    monkeypatch.setattr(waker, "WAKE", "run push\nawait-cancel")
+    await start(runner)
+    await end(await say(runner, JOB))
+    question = (await runner.wait_for(Late)).result
+    assert (await runner.answer(question, "yes")).reply == b"Approved."
+    assert (await runner.prepare("next")).reason == CHANNEL_BUSY
+    assert await ask(runner, Action.STOP) == [("turn", "", "ended")]
+    assert await say(runner, "next") == "next"
+
+
+async def test_a_wake_that_meets_an_outage_can_be_retried(runner, monkeypatch):
+    monkeypatch.setattr(waker, "WAKE", "overloaded\nerror overloaded")
+    await start(runner)
+    await end(await say(runner, JOB))
+    result = (await runner.wait_for(Late)).result
+    assert (result.outcome, bool(result.failure.safe_stop_ms)) == ("agent_error", True)
+
+
+async def test_an_ending_that_nobody_knows_yet_survives_a_kill(runner, monkeypatch):
+    monkeypatch.setattr(endings, "GATHER_MS", 600_000)
+    await start(runner)
+    await end(await say(runner, JOB))
+    await say(runner, "hello")
+    runner.channels = shutil.copytree(runner.channels, runner.folder / "after-kill")
+    await start(runner)
+    assert await read_late(runner) == ENDED
+
+
+@pytest.mark.parametrize(("state", "is_read"), [({"status": "Exited"}, False), (None, True)])
+def test_codex_has_read_a_result_once_its_session_drops_the_command(tmp_path, state, is_read):
+    payloads = [
+        {"item": {"id": "call", "process_id": "7"}},
+        {"state": {"command_sessions": {"sessions": {"7": state, "8": None}}}},
+    ]
+    file = tmp_path / "rollout.jsonl"
+    file.write_text("\n".join(json.dumps({"payload": payload}) for payload in payloads))
+    assert codex_work.is_collected(file, "call") == is_read
