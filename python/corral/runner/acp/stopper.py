@@ -96,7 +96,7 @@ class Stopper:
 
     def _prevent_wakes(self, origin: Origin, *, ends_commands: bool) -> None:
         for item in self._account.list_unreported():
-            if item.origin is origin:
+            if item.origin is origin or item.origin.belongs_to(origin.task):
                 item.is_abandoned = True
                 if ends_commands:
                     item.is_stopped = True

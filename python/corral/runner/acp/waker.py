@@ -130,4 +130,4 @@ class Waker:
 
 
 def _name_task(origin: Origin) -> object:
-    return origin
+    return origin.task or origin  # not every producer names tasks

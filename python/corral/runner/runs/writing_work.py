@@ -36,6 +36,7 @@ class BackgroundCommand:
     def stop(self, reason: str) -> None:
         conversation = self.conversation
         writers = self.list_processes()
+        self.item.is_stopped = True
         conversation.account.begin_stop()
         conversation.workplace.add_note(NOTE)
         for process in writers:

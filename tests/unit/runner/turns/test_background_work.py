@@ -221,6 +221,16 @@ async def test_work_that_the_agent_has_stopped_is_no_obstacle(runner, server, is
     assert (b"Stopped by the agent: `serve`" in result.work) == (not obstacle)
 
 
+async def test_a_stopped_command_is_seen_to_exit_without_a_further_call(runner):
+    file = runner.folder / "pid"
+    await runner.start(command=CLAUDE, auto_continue=True)
+    steps = [run_call("serve", f"{SLEEP} >{file}", MOVED), tool_response("TaskStop", task_id="b")]
+    steps += ["sync", f"sh kill $(cat {file})", f"touch {file}.killed", "await-cancel"]
+    runner.table.handle(Go((await runner.prepare("\n".join(steps))).turn, 1))
+    await until_true(file.with_suffix(".killed").exists, WAIT_S, "the stop")
+    await until_true(lambda: list(runner.channels.rglob("*.settled.txt")), WAIT_S, "the mark")
+
+
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("cause", ["turn", "helper"])
 async def test_a_restart_reports_no_work_that_never_was(runner, cause, is_killed):

@@ -135,11 +135,14 @@ async def test_a_wake_asks_for_approval_delays_requests_and_can_be_stopped(runne
     assert await say(runner, "next") == "next"
 
 
-async def test_a_wake_that_meets_an_outage_can_be_retried(runner, monkeypatch):
+async def test_a_wake_that_meets_an_outage_can_be_retried_for_its_task(runner, monkeypatch):
     monkeypatch.setattr(waker, "WAKE", "overloaded\nerror overloaded")
     await start(runner)
-    await end(await say(runner, JOB))
+    pid = await runner.say(JOB, chat=Chat(task="first").encode().encode())
+    await runner.say(SLEEP, chat=Chat(task="second").encode().encode())
+    await end(pid)
     result = (await runner.wait_for(Late)).result
+    assert result.failure.task == "first"
     assert (result.outcome, bool(result.failure.safe_stop_ms)) == ("agent_error", True)
 
 

@@ -205,7 +205,7 @@ class WorkAccount:
         self._last_ended = origin
 
     def _note_end(self, item: Item) -> None:
-        if not (self._is_prompting or self._is_turn_open):
+        if not (self._is_prompting or self._is_turn_open or self._is_woken):
             self.expect_reaction(item.origin)
 
     def begin_stop(self) -> None:
@@ -249,6 +249,7 @@ class WorkAccount:
     def begin_wake(self, origin: Origin) -> Item:
         """Count the runner's next prompt as an own turn for this request, and return the turn."""
         self.starter = origin
+        self.expect_reaction(origin)
         self.unreported_turns += 1
         self._is_woken = True
         self.expect_turn()
@@ -482,10 +483,8 @@ class WorkAccount:
 
     def _scan_settling(self) -> None:
         self.scan(math.inf)
-        is_exiting = any(item.is_dismissed for item in self.items)
-        awaits_exit = is_exiting and wall_ms() < self._dismissed_ms + DISMISSAL_MS
-        has_killed = bool(self.items) and wall_ms() < self._kill_ended_ms + SETTLE_MS
-        if awaits_exit or has_killed or any(wall_ms() < item.settles_ms for item in self.items):
+        exits_by_ms = max(self._dismissed_ms + DISMISSAL_MS, self._kill_ended_ms + SETTLE_MS)
+        if any(wall_ms() < max(item.settles_ms, exits_by_ms) for item in self.items):
             self._scan_soon()
 
     def _await_command(self, sign: Started) -> None:
@@ -538,6 +537,9 @@ class WorkAccount:
         trees = self._assign_processes()
         if not self._has_running_call():  # a subagent may have left commands
             self._adopt(trees)
+        if sign.result is Result.STOPPED:  # its processes exit a moment later
+            self._dismissed_ms = wall_ms()
+            self._scan_soon()
         if call is None:
             return
         survivor = next((item for item in self.items if item.call is call), None)
@@ -548,8 +550,6 @@ class WorkAccount:
             self.log.settle_stopped(call)
         elif sign.result is Result.STOPPED and survivor is not None:
             survivor.is_dismissed = True
-            self._dismissed_ms = wall_ms()
-            self._scan_soon()
         elif survivor is not None and sign.result is Result.FINISHED:
             self._let_settle(survivor)
             survivor.wakes_agent = False
