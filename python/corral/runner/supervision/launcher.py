@@ -19,6 +19,7 @@ from corral.runner.supervision.store import RecordPhase, RecordStore, RunRecord
 from corral.runner.supervision.verify_exit import Scanner
 
 if TYPE_CHECKING:
+    from corral.runner.protocol.messages import PrepareRequest
     from corral.runner.protocol.plan import ProgramPlan
     from corral.runner.storage.directories import Channel
 
@@ -41,6 +42,8 @@ class HomeLookup(Protocol):
     def locate_directory(self, channel: "Channel") -> Path | None: ...
 
     def is_personal(self, channel: "Channel") -> bool: ...
+
+    def has_moved(self, channel: "Channel", request: "PrepareRequest") -> bool: ...
 
     def remove_own(self, channel: "Channel") -> None: ...
 

@@ -130,6 +130,10 @@ def notify(method, fields):
     send(method=method, params={"sessionId": session["sessionId"], **json.loads(fields)})
 
 
+def report_todo(statuses):
+    update("plan", entries=[{"content": f"item {n}", "status": s} for n, s in enumerate(statuses)])
+
+
 def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each step
     verb, _, rest = line.partition(" ")
     match verb:
@@ -144,8 +148,7 @@ def run_step(line, request_id):  # noqa: PLR0912, PLR0915  a branch for each ste
             ask_without_waiting()
             run_step("pause", request_id)
         case "todo":
-            numbered = enumerate(rest.split())
-            update("plan", entries=[{"content": f"item {n}", "status": s} for n, s in numbered])
+            report_todo(rest.split())
         case "form":
             say(json.dumps(call_client("elicitation/create", json.loads(rest))))
         case "async":
