@@ -248,6 +248,8 @@ class Pool:
         if method is Method.PROGRAM and question is None:
             self._set_aside(conversation)
         fates = await stopper.end_in_place(chosen, is_busy=is_busy)
+        if conversation.has_only_commands:
+            stopper.allow_tools()  # no reaction will come, and notices would wait for it
         if not conversation.current.is_running:
             conversation.late.review()
         self._on_activity(conversation)

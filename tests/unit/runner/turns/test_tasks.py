@@ -31,6 +31,13 @@ async def start_command(runner, task, *steps):
     return await runner.say("\n".join([run_call(task, SLEEP), *steps]), **name_task(task))
 
 
+async def stop_task(runner, task):
+    query = Query(Action.STOP_TASK, before_ms=wall_ms()).encode()
+    chat = Chat(conversations=("chat",), task=task).encode().encode()
+    report = await runner.say(query, sender=b"ada", chat=chat, approval=STEER_ID, session="query")
+    return [entry.text for entry in work.decode_report(report)]
+
+
 async def test_the_stop_of_a_task_ends_its_work_and_the_agents_reaction(runner, monkeypatch):
     is_cancelled = asyncio.Event()
 
@@ -42,10 +49,7 @@ async def test_the_stop_of_a_task_ends_its_work_and_the_agents_reaction(runner, 
     server = await start_command(runner, "server")
     wake = sdk_message(subtype="session_state_changed", state="running")
     tests = await start_command(runner, "tests", "end", wake)
-    query = Query(Action.STOP_TASK, before_ms=wall_ms()).encode()
-    chat = Chat(conversations=("chat",), task="tests").encode().encode()
-    report = await runner.say(query, sender=b"ada", chat=chat, approval=STEER_ID, session="query")
-    assert [entry.text for entry in work.decode_report(report)] == ["tests"]
+    assert await stop_task(runner, "tests") == ["tests"]
     assert (is_alive(server), is_alive(tests)) == (True, False)
     runner.resume_agent()
     await asyncio.wait_for(is_cancelled.wait(), WAIT_S)

@@ -29,6 +29,7 @@ from tests.unit.runner.turns.test_background_work import (
 )
 from tests.unit.runner.turns.test_late_output import commit
 from tests.unit.runner.turns.test_stops import is_alive
+from tests.unit.runner.turns.test_tasks import start_command, stop_task
 
 JOB = update("tool_call", kind="execute", rawInput={"command": "job"}) + f"\nsync\n{SLEEP}"
 DAEMON = "sh setsid -f sh -c 'echo $$; exec sleep 600 >&-' 2>&-"
@@ -165,3 +166,14 @@ def test_codex_has_read_a_result_once_its_session_drops_the_command(tmp_path, st
     file = tmp_path / "rollout.jsonl"
     file.write_text("\n".join(json.dumps({"payload": payload}) for payload in payloads))
     assert codex_work.is_collected(file, "call") == is_read
+
+
+async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_told(runner):
+    await start(runner, command=CLAUDE, environment={"PROGRAM": "--input-format"})
+    server = await start_command(runner, "job", MOVED)
+    await start_command(runner, "tests")
+    program = await say(runner, "show program")
+    assert await stop_task(runner, "tests") == ["tests"]
+    await until_true(lambda: not is_alive(program), WAIT_S, "the program's end")
+    await end(server)
+    assert await read_late(runner) == ENDED
