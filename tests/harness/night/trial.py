@@ -315,5 +315,10 @@ async def play_nights(stack: NightStack, drawn: Sequence[Plan]) -> AsyncIterator
         for start in range(0, len(group), size):
             batch = group[start : start + size]
             barrier = asyncio.Barrier(len(batch))
-            for playing in asyncio.as_completed([play(plan, barrier) for plan in batch]):
-                yield await playing
+            tasks = [asyncio.create_task(play(plan, barrier)) for plan in batch]
+            try:
+                for playing in asyncio.as_completed(tasks):
+                    yield await playing
+            finally:
+                for task in tasks:
+                    task.cancel()
