@@ -6,7 +6,7 @@ completions() {
     # One list of words a command; both shells choose by the same case.
     after="test) candidates='$stages --full --quick --ci -k' ;;
         bench) candidates='inbound tamq bridge end-to-end start idle writes memory acp isolation replication console --quick --check --json' ;;
-        chaos) candidates='inbound tamq bridge --seeds --seed' ;;
+        chaos) candidates='inbound tamq bridge night --seeds --seed' ;;
         completions) candidates='bash zsh' ;;
         docs) candidates='--dir --serve' ;;
         demo) candidates='--seed --messages --json --server --keep --report --no-rooms' ;;

@@ -1,4 +1,4 @@
-"""Under systemd, an unattended task continues after a restart or a kill, but not after a stop."""
+"""Under systemd, an unattended task continues after a restart, kill or reboot, but not a stop."""
 
 import re
 
@@ -18,7 +18,7 @@ INSTALL = (
 )
 
 
-def interrupt_task(guest, phone, directory, name, command):
+def interrupt_task(guest, phone, directory, name, command="true"):
     """The first attempt hangs after a finished call."""
     hang = f"test -e {name} && echo {name}-continued || (touch {name}; sleep 600)"
     phone.send("bot", f"tool edit a\nsync\nsh {hang}")
@@ -40,6 +40,10 @@ def test_only_a_stop_ends_an_unattended_task(tmp_path, session_seed):
         directory = re.search("Deployment: (.*)", printed)[1]
         phone.ask("bot", "sh echo $ANTHROPIC_API_KEY $PWD", "corral-dummy-key.*/shop-")
 
+        additions = "--env GH_TOKEN --allow @kim:corral.test --allow-host docs.example.org"
+        guest.run(f"cd; GH_TOKEN=12345 corral service install --add {additions}")
+        phone.ask("bot", "sh echo $ANTHROPIC_API_KEY ${#GH_TOKEN}", "corral-dummy-key.* 5")
+
         interrupt_task(guest, phone, directory, "first", "corral service restart --now")
         phone.expect("first-continued")
         interrupt_task(guest, phone, directory, "second", "systemctl --user kill -s KILL corral")
@@ -51,3 +55,9 @@ def test_only_a_stop_ends_an_unattended_task(tmp_path, session_seed):
         phone.expect("!retry")
         phone.ask("bot", "!status", "No open requests")
         assert "third-continued" not in str(phone.read())
+
+        interrupt_task(guest, phone, directory, "fourth")
+        guest.machine.shutdown()
+        guest.boot()
+        guest.run_as_root("systemctl start homeserver")
+        phone.expect("fourth-continued")
