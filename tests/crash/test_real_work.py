@@ -65,6 +65,8 @@ class WorkChain(ChainStack):
             "permissions": "allow",
             "auto_continue": True,
         }
+        if not sandbox:  # the lab's wrapper hides from the runner where the sessions are
+            changes["environment"]["HOME"] = str(lab.home)
         super().__init__(PRESETS[agent].runner.model_dump() | changes)
         share_channels(self.deployment, lab)
         if sandbox:
@@ -266,9 +268,8 @@ async def test_a_kill_between_two_calls_is_retried(chain, chat, victim):
     await chat.person.until(lambda: chat.posts("Canceled") + chat.posts("was stopped"), "the stop")
 
 
+@pytest.mark.parametrize("chain", ["claude", "claude-sandbox"], indirect=True)
 async def test_a_kill_after_claude_has_stopped_its_server_is_retried(chain, chat):
-    if chain.agent == "codex":
-        return  # it has no such tool
     steps = [
         call("Bash", command="./job own", run_in_background=True),
         call("TaskStop", task_id="@JOB"),
@@ -314,9 +315,8 @@ async def test_the_end_of_a_command_causes_one_turn(chain, chat):
     assert await chat.command("!status") == "No open requests in this room."
 
 
+@pytest.mark.parametrize("chain", ["codex", "codex-sandbox"], indirect=True)
 async def test_codex_is_not_woken_for_a_result_that_it_has_fetched(chain, chat):
-    if chain.agent == "claude":
-        return  # it cannot poll
     await chat.ask(in_background("codex", "./job polled") + " THEN{{one}}")
     await chat.final("one")
     poll = 'CALL{{write_stdin {"session_id": @JOB, "chars": "", "yield_time_ms": 20000} }}'
@@ -359,9 +359,8 @@ async def test_the_progress_message_says_how_long_opencode_has_been_silent():
             await person.until(count_notices, "both progress messages", 120)
 
 
+@pytest.mark.parametrize("chain", ["claude", "claude-sandbox"], indirect=True)
 async def test_a_wakeup_fires_or_is_refused_at_once(chain, chat):
-    if chain.agent == "codex":
-        return  # it has no timers
     durable = call("CronCreate", cron="* * * * *", prompt="tick", durable=True)
     await chat.ask(durable)
     await chat.final("no durable timers")
