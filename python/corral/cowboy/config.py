@@ -235,6 +235,11 @@ class Project(_Model):
         description="Ignored files that each new clone gets, such as `.env`: paths or globs, "
         "relative to `path`. The agent can read them.",
     )
+    environment_script: Text = Field(
+        default="",
+        description="A bash file, absolute or relative to `path`, that is sourced before the agent "
+        "starts.",
+    )
 
     @model_validator(mode="after")
     def _check_clone_settings(self) -> Self:

@@ -93,6 +93,7 @@ class _Runner:
         self._reaping = False
         self._reported: Report | None = None
         self._list_disk_faults: Callable[[], list[Finding]] = list
+        self._list_script_warnings: Callable[[], list[Finding]] = list
 
     async def serve(self) -> int:
         loop = asyncio.get_running_loop()
@@ -114,6 +115,7 @@ class _Runner:
             options.inheritance,
         )
         self._list_disk_faults = starter.list_disk_faults
+        self._list_script_warnings = starter.list_script_warnings
         server = self._create_server(boot)
         runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
@@ -216,7 +218,8 @@ class _Runner:
         faults = find_missing(options.plans.values(), options.inheritance)[:FAULTS_MAX]
         search_path = storable(options.inheritance.variables.get("PATH", ""))
         outdated = find_outdated(options.plans.values(), options.inheritance)
-        warnings = [*outdated, *find_restrictions(options.plans.values())][:FAULTS_MAX]
+        restrictions = find_restrictions(options.plans.values())
+        warnings = [*outdated, *restrictions, *self._list_script_warnings()][:FAULTS_MAX]
         all_faults = [*faults, *self._list_disk_faults()]
         report = Report(search_path=search_path, faults=all_faults, warnings=warnings)
         if report == self._reported:

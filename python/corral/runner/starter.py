@@ -209,6 +209,12 @@ class Starter:
     def list_disk_faults(self) -> list[Finding]:
         return self._disk_watch.list_faults() if self._disk_watch else []
 
+    def list_script_warnings(self) -> list[Finding]:
+        warnings = []
+        for pool in self._pools.values():
+            warnings += pool.projects.script_failures.list_warnings()
+        return warnings
+
     def _list_work(self) -> "list[Work]":
         works: list[Work] = [run for run in self._programs if run.phase is RunPhase.RUNNING]
         for pool in self._pools.values():

@@ -93,7 +93,10 @@ CODES: Final[Mapping[Kind, str]] = {
     Kind(
         reason="Its sender is told, and may have caused it. A lasting cause has its own alert.",
         instead=("agent_failing", "device_unpublished"),
-    ): "events_undecryptable last_run_failed start_failed transcriber_failed",
+    ): """
+        environment_script_failed events_undecryptable last_run_failed start_failed
+        transcriber_failed
+    """,
     Kind(
         reason="TAMQ belongs to the user at the terminal, and a sender sees its message's state. "
         "A Matrix request that waits for a session is reported.",

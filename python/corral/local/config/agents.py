@@ -237,6 +237,9 @@ def read_mcp_server(folder: Path, label: str, server: Any) -> dict[str, Any]:
 
 def _locate_project(project: Any, folder: Path) -> Any:
     match project:
+        case {"environment_script": str(script)} if script.startswith("~"):
+            project = project | {"environment_script": locate(script, folder)}
+    match project:
         case {"path": str(path)}:
             return project | {"path": locate(path, folder)}
     return project

@@ -23,6 +23,7 @@ from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import IMPORT_ROOT
 from corral.local.tools import installations, scripts, trials, visibility
 from corral.runner.acp.tools import mcp
+from corral.runner.projects.environment_script import locate_script
 from corral.runner.projects.repository import follow_git_file
 from corral.runner.sandbox.confinement import SandboxPlan
 from corral.runner.sandbox.imports import select_vendors
@@ -215,7 +216,8 @@ def _warn_of_unprotected(described: Description) -> None:
     for name, agent in agents.items():
         if agent.sandbox or agent.chat:
             continue
-        for word in agent.runner.get("command", ()):
+        sourced = map(locate_script, agent.runner.get("projects", {}).values())
+        for word in (*agent.runner.get("command", ()), *filter(None, sourced)):
             path = Path(agent.directory, word)
             if os.path.isfile(path) and passes_through(path, writable):  # noqa: PTH113
                 warning = f"agent {name} has no sandbox, and a sandboxed agent can change {path}"

@@ -15,14 +15,18 @@ from corral.core.wire.status_facts import Failure
 from corral.runner.acp import errors, quotas
 from corral.runner.acp.errors import LoginRequiredError, NotFoundError
 from corral.runner.acp.rpc import RequestError, RequestHandler, RpcPeer
+from corral.runner.acp.script_run import ScriptRun
+from corral.runner.acp.start_queue import StartQueue
 from corral.runner.acp.work.program import Program
 from corral.runner.acp.workplace import Workplace
+from corral.runner.projects import environment_script
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.replies.outcome import FOLDER_MISSING, AgentError, End
 from corral.runner.storage import records
 from corral.runner.supervision.agent_process import AgentProcess
 from corral.runner.supervision.launcher import Launched, Launcher
+from corral.runner.supervision.processes import Process
 from corral.runner.supervision.store import RecordPhase
 from corral.runner.vendors.default import Vendor
 from corral.runner.vendors.registry import VENDORS, find_command_vendor, find_vendor
@@ -41,6 +45,7 @@ class Connection:
     def __init__(self, agent: str, plan: AcpPlan, workplace: Workplace, launcher: Launcher) -> None:
         self.process: AgentProcess | None = None
         self.program = Program()
+        self.script = ScriptRun(workplace)
         self.has_outlived_program = False  # so the runner has killed the adapter too
         self.has_timers = plan.late_output  # otherwise nobody would see their turns
         self.is_ending_goal = False
@@ -67,6 +72,12 @@ class Connection:
     def has_died(self) -> bool:
         """Whether the adapter has exited, or the program behind it."""
         return self.has_exited or self.has_outlived_program or self.program.check()
+
+    def list_processes(self) -> list[Process]:
+        """Return the agent's live processes, with all that it has started."""
+        if self.process is None:
+            return []
+        return self.script.drop_servers(self.process.list_processes())
 
     def kill_adapter(self) -> None:
         """After its program's death, end the rest as the adapter's own death would."""
@@ -95,6 +106,7 @@ class Connection:
         on_update: Callable[[object, dict[str, Any]], None],
         on_exit: Callable[[], None],
         on_signs: Callable[[object, list[Sign]], None],
+        starts: StartQueue,
     ) -> None:
         """Start and initialise the agent. `on_update` gets a session's id and its update."""
 
@@ -108,11 +120,23 @@ class Connection:
                     signs = self.vendor.translate_notification(method, as_object(params))
                     on_signs(session_id, signs)
 
-        self.process = AgentProcess(self._launch(request), self._launcher.store, on_exit)
-        if self.plan.auto_continue:
-            self.process.tether()
-        writer, reader = await self.process.start()
-        self._rpc = RpcPeer(writer, reader, on_request, read_update)
+        async def start_process() -> None:
+            self.process = AgentProcess(self._launch(request), self._launcher.store, on_exit)
+            if self.plan.auto_continue:
+                self.process.tether()
+            writer, reader = await self.process.start()
+            if self._workplace.script:
+                await self.script.wait(self.process, reader)
+            self._rpc = RpcPeer(writer, reader, on_request, read_update)
+
+        if self._workplace.script:  # a slow one must not hold up other conversations
+            await start_process()
+        async with starts.take_turn():
+            if self.process is None:
+                await start_process()
+            await self._initialize()
+
+    async def _initialize(self) -> None:
         offered: dict[str, object] = {"session": {"notices": {}}}
         # Where the operator denies everything, nobody expects a question.
         if self.plan.permissions != "deny":
@@ -230,5 +254,7 @@ class Connection:
         grant = workplace.prepare_grant(self._launcher.sandbox)
         if self._launcher.sandbox is not None:
             self._sandbox_files = self._launcher.sandbox.identify_files()
+        timeout_s = min(environment_script.TIMEOUT_S, plan.turn_timeout_s / 2)
+        wrapper = environment_script.build_wrapper(workplace.script, "chat", timeout_s)
         with workplace.share_new_files():
-            return self._launcher.launch(record, plan.command, environment, cwd, grant)
+            return self._launcher.launch(record, plan.command, environment, cwd, grant, wrapper)

@@ -199,7 +199,7 @@ class Conversation:
             return not self.account.has_work()
         if self.session.ends_in_terminal() and not self.account.has_work():
             return True
-        if self.connection.has_outdated_sandbox():
+        if self.connection.has_outdated_sandbox() or self.connection.script.is_outdated():
             return True
         has_new_variables = self.connection.plan.environment != self._plan.environment
         return has_new_variables or self.session.lacks_available_server()
@@ -253,10 +253,10 @@ class Conversation:
     async def connect(self, request: PrepareRequest) -> None:
         """Start the agent, without a session."""
         on_exit = partial(self._on_exit, self)
-        async with self._starts.take_turn():
-            await self.connection.start(
-                request, self._respond, self._router.route_update, on_exit, self._router.route_signs
-            )
+        router = self._router
+        await self.connection.start(
+            request, self._respond, router.route_update, on_exit, router.route_signs, self._starts
+        )
         self.account.vendor = self.connection.vendor
 
     def record_steering(self) -> None:
@@ -579,6 +579,7 @@ class Conversation:
             self.session.settings.locks.lift()  # in a direct chat, `!new` was the sender's own
         self.session.settings.restore_usage()
         await self.connect(request)
+        self.connection.script.report(self.prompt_transcript, self.secrets)
         await self.session.open(self.schedules, self.prompt_transcript)
 
     async def _send_request(self, request: PrepareRequest) -> str:
@@ -619,7 +620,7 @@ class Conversation:
         if self._plan.late_output and not self.late.enabled:
             self.late.start(None, self.connection.vendor.name, request)
         if self.agent_process is not None and not self.processes.is_attached:
-            list_processes = self.agent_process.list_processes
+            list_processes = self.connection.list_processes
             self.processes.attach(list_processes)
             argument = self.connection.vendor.program_argument
             self.connection.program.attach(list_processes, argument, self.session.id)

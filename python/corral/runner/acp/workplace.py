@@ -12,6 +12,7 @@ from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress
 from corral.runner.projects import rights
+from corral.runner.projects.environment_script import locate_script
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.manifests import Manifest, read_manifest
 from corral.runner.projects.projects import (
@@ -87,6 +88,7 @@ class Workplace:
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
         self._project = plan.projects.get(self.location.project)
+        self.script = locate_script(self._project)
         channels = Path(os.path.realpath(channel.directory.parent))
         root = Path(os.path.realpath(self.directory))
         self.is_private = bool(self.location.branch) or self.directory == channel.directory
@@ -146,7 +148,7 @@ class Workplace:
             refused=self.channel.locate_record(records.REFUSED_HOSTS),
             retry_after=self.channel.locate_record(records.RETRY_AFTER),
         )
-        return Grant([self.directory, own, self.uploads.directory], launchers, egress)
+        return Grant([self.directory, own, self.uploads.directory], launchers, egress, self.script)
 
     async def apply_order(
         self,
@@ -224,6 +226,10 @@ class Workplace:
             self._load_manifest(transcript)
         if self.workspace is not None:
             self.workspace.hidden = hidden
+
+    def record_script_outcome(self, cause: str) -> None:
+        if self._projects is not None:
+            self._projects.script_failures.record(self.location.project, self.directory, cause)
 
     def add_note(self, note: str) -> None:
         self._introduction.append(note)

@@ -19,6 +19,7 @@ from corral.runner.handoff import setup_answers
 from corral.runner.handoff.desk import Desk
 from corral.runner.handoff.switches import ChatRecord, Offer, parse_record
 from corral.runner.network.plan import Egress
+from corral.runner.projects.environment_script import build_wrapper
 from corral.runner.protocol.plan import TOKEN_VARIABLE, agent_environment
 from corral.runner.replies.outcome import AgentError
 from corral.runner.storage import records
@@ -170,14 +171,17 @@ class DeskHandlers:
         environment = {os.fsdecode(key): os.fsdecode(value) for key, value in variables.items()}
         command = [*program, *vendor.list_resume_arguments(session_id, environment)]
         workplace.channel.create()
+        wrapper = build_wrapper(workplace.script, "terminal")
         sandbox = launcher.sandbox
         if sandbox and (grant := workplace.prepare_grant(sandbox)):
             sandbox.check()
             confined = sandbox.confine(command, environment["PATH"], workplace.directory, grant)
             sandbox_prefix = confined[: -len(command)]
-            command = [*setup_answers.build_prefix(vendor), *command]
+            command = [*setup_answers.build_prefix(vendor), *wrapper, *command]
             egress = Egress(granted=workplace.channel.locate_record(records.HOSTS))
             command, environment = sandbox.isolate(sandbox_prefix, command, environment, egress)
+        else:
+            command = [*wrapper, *command]
         return {
             "command": command,
             "environment": environment,

@@ -17,6 +17,7 @@ from corral.core.text import storable
 from corral.runner import crashpoints
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.cloning import CloneRequest
+from corral.runner.projects.environment_script import ScriptFailures
 from corral.runner.projects.lineage import (
     Holding,
     Lineage,
@@ -60,6 +61,7 @@ class Projects:
 
     def __init__(self, plan: AcpPlan, checkouts: Checkouts, agent: str = "") -> None:
         self.git = checkouts.git
+        self.script_failures = ScriptFailures(plan.projects)
         self._agent = agent
         self._plan = plan
         self._checkouts = checkouts

@@ -109,6 +109,7 @@ class Grant:
     writable: Sequence[Path] = ()
     readable: Sequence[Path] = ()
     egress: Egress | None = None  # matters only where the network is closed
+    script: Path | None = None  # a project's environment script
 
 
 OUTSIDE: Final = Grant()  # for a command of Corral's own, which runs nothing of the agent's
@@ -159,6 +160,7 @@ class Sandbox:
         environment: Mapping[bytes, bytes],
         directory: Path,
         grant: Grant,
+        wrapper: Sequence[str] = (),
     ) -> tuple[list[str], dict[bytes, bytes]]:
         """Return the command and the variables to execute. Raises `OSError` as `confine` does."""
         variables = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
@@ -166,7 +168,7 @@ class Sandbox:
             command = [str(self._scripts.get(word, word)) for word in command]
         prefix = self.confine(command, variables.get("PATH", ""), directory, grant)[: -len(command)]
         try:
-            words, variables = self.isolate(prefix, command, variables, grant.egress)
+            words, variables = self.isolate(prefix, [*wrapper, *command], variables, grant.egress)
         except ConfigError as error:
             raise OSError(errno.EPERM, UNAVAILABLE, str(error)) from error
         return words, {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
@@ -280,6 +282,11 @@ class Sandbox:
         programs: list[Path] = []
         for words in (command, *plan.helpers):
             programs += list_program_paths(words, search_path, changeable)
+        scripts = self._resolve_script(grant.script, layout)
+        for script in scripts:
+            if os.path.lexists(script.parent.parent / "pyvenv.cfg"):  # it activates that Python
+                python = str(script.with_name("python"))
+                programs += list_program_paths([python], search_path, changeable)
         if plan.home != self._homes[0]:  # a program must not bring along the owner's folder
             owners = self._resolve((*self._homes, *plan.workplaces[:1]), Layout())
             programs = [path for path in programs if path not in owners]
@@ -302,6 +309,7 @@ class Sandbox:
         for path in self._resolve(plan.frozen, Layout()):
             if layout.find_access(path) is Access.WRITE:
                 mounts[path] = Access.READ
+        mounts |= dict.fromkeys(scripts, Access.READ)
         layout.fixed = self._resolve(plan.workplaces, Layout())
         if rustup := plan.variables.get("RUSTUP_HOME"):
             # rustup creates this folder before it runs any tool, but writes there only to install.
@@ -409,6 +417,16 @@ class Sandbox:
             layout.links |= links
             existing.append(real)
         return existing
+
+    def _resolve_script(self, script: Path | None, layout: Layout) -> list[Path]:
+        """Return its real path if that is safe to show. If not, the sandbox still starts."""
+        if script is None or not os.path.isfile(script):  # noqa: PTH113  never raises
+            return []
+        try:
+            hidden = self._resolve(self.plan.hidden, Layout())
+            return [path for path in self._resolve([script], layout) if not is_within(path, hidden)]
+        except ConfigError:
+            return []
 
     def _exists(self, path: Path) -> bool:
         """If a locked folder's secret counted as missing, the agent could unlock and read it."""

@@ -103,13 +103,17 @@ class Launcher:
         environment: Mapping[bytes, bytes],
         cwd: Path | None = None,
         grant: Grant | None = None,
+        wrapper: Sequence[str] = (),
     ) -> Launched:
-        """Fork a child that waits at its barrier. Raises `OSError` and leaves nothing behind."""
+        """Fork a child that waits at its barrier. Raises `OSError` and leaves nothing behind.
+
+        `wrapper` goes before the command, inside any sandbox.
+        """
         cwd = cwd or self.directory
         if self.sandbox is None or grant is OUTSIDE:
-            return self._fork(record, command, environment, cwd)
+            return self._fork(record, [*wrapper, *command], environment, cwd)
         command, environment = self.sandbox.enclose(
-            command, environment, cwd or Path("/"), grant or Grant()
+            command, environment, cwd or Path("/"), grant or Grant(), wrapper
         )
         folder = TemporaryFolder(self.sandbox.temporary_root)
         try:

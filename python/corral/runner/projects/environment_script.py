@@ -1,0 +1,95 @@
+"""A project's `environment_script`: the words that source it, and its failures for the doctor."""
+
+import os
+import sys
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, Literal, NamedTuple
+
+from corral.core.diagnosis.findings import Finding, warning
+from corral.core.http import proxies
+from corral.core.text import storable
+from corral.runner.vendors.providers import PROVIDERS
+
+TIMEOUT_S: Final = 120.0
+FAILURE_SHOWN_S: Final = 86_400
+PROGRAM: Final = str(Path(__file__).with_name("sourcing.py"))
+_HINT: Final = "fix the script or the clone; the agent works without the script until then"
+
+
+def locate_script(project: Mapping[str, Any] | None) -> Path | None:
+    if project is None or not project.get("environment_script"):
+        return None
+    return Path(project["path"], project["environment_script"])
+
+
+def build_wrapper(
+    script: Path | None,
+    purpose: Literal["chat", "terminal", "command"],
+    timeout_s: float = TIMEOUT_S,
+) -> list[str]:
+    """Return the words that go directly before a command. A sandbox also needs `Grant.script`.
+
+    The agent of a `chat` or `terminal` starts even if the script fails. For a `chat`, the first
+    line of output has the problem or is empty, and the agent starts when it has input.
+    A `command` is looked up on the script's PATH. After a failure it does not run, and the exit
+    status is `sourcing.FAILED_STATUS`.
+    """
+    if script is None:
+        return []
+    kept = list(proxies.VARIABLES)
+    for provider in PROVIDERS.values():
+        kept += [provider.url_variable, *provider.headers]
+    return [sys.executable, "-IS", PROGRAM, purpose, str(script), str(timeout_s), " ".join(kept)]
+
+
+def identify_script(script: Path | None) -> tuple[int, int] | None:
+    """Return a value that changes with the file."""
+    if script is None:
+        return None
+    try:
+        status = script.stat()
+    except OSError:
+        return None
+    return status.st_ino, status.st_ctime_ns
+
+
+class _Failure(NamedTuple):
+    text: str
+    version: object  # of the script
+    expires_s: float
+
+
+class ScriptFailures:
+    """The latest failure in each directory, until the script succeeds there or is changed."""
+
+    def __init__(self, projects: Mapping[str, Mapping[str, Any]]) -> None:
+        self._scripts = {name: locate_script(project) for name, project in projects.items()}
+        self._failures: dict[tuple[str, Path], _Failure] = {}
+
+    def record(self, project: str, directory: Path, cause: str) -> None:
+        """`cause` is empty after a success."""
+        self._failures.pop((project, directory), None)
+        if cause:
+            script = self._scripts[project]
+            text = f"in {directory}, the environment script {script} {cause}"
+            expires_s = time.monotonic() + FAILURE_SHOWN_S
+            self._failures[project, directory] = _Failure(text, identify_script(script), expires_s)
+
+    def list_warnings(self) -> list[Finding]:
+        """Return at most one for each project."""
+        texts = {}
+        for (project, directory), failure in list(self._failures.items()):
+            is_same_script = failure.version == identify_script(self._scripts[project])
+            if is_same_script and time.monotonic() < failure.expires_s:
+                texts[project] = failure.text
+            else:
+                del self._failures[project, directory]
+        for project, script in self._scripts.items():
+            if script and not os.access(script, os.R_OK):
+                texts[project] = f"the environment script {script} is missing or not readable"
+        return [
+            warning(f"environment {project}", "environment_script_failed", storable(text), _HINT)
+            for project, text in texts.items()
+        ]
