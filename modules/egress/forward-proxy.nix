@@ -35,7 +35,9 @@ let
 
   environment =
     proxy:
-    lib.genAttrs [ "HTTPS_PROXY" "https_proxy" ] (_: "http://127.0.0.1:${toString proxy.port}")
+    lib.genAttrs [ "HTTPS_PROXY" "https_proxy" "YARN_HTTPS_PROXY" ] (
+      _: "http://127.0.0.1:${toString proxy.port}"
+    )
     // lib.genAttrs [ "NO_PROXY" "no_proxy" ] (_: "127.0.0.1,localhost")
     // {
       NODE_USE_ENV_PROXY = "1";

@@ -85,7 +85,7 @@ def execute_inside(
         with contextlib.suppress(KeyboardInterrupt):
             offer_hosts(plan, network, take_refusals(log))
         _finish(plan, status, common)
-    _finish(plan, _run_command(sandbox, [*prefix, *command], variables), common)
+    _finish(plan, _run_command(sandbox, *sandbox.isolate(prefix, command, variables, None)), common)
 
 
 def _find_common_folder(plan: SandboxPlan) -> Path | None:

@@ -53,7 +53,7 @@ def find_modes(folder, text):
 def test_the_agent_inherits_only_the_basic_and_the_named_variables(folder):
     environment = parse(folder, "--env", "API_KEY", "--", "cat").own.environment()
     basic = {"HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR"}
-    assert environment.keys() - basic == {"API_KEY"}
+    assert environment.keys() - basic - {"__NIXOS_SET_ENVIRONMENT_DONE"} == {"API_KEY"}
 
 
 @pytest.mark.parametrize(

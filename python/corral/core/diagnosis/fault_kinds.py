@@ -118,7 +118,7 @@ CODES: Final[Mapping[Kind, str]] = {
     ): """
         access_open account_shared agent_shared anonymous_access aof_off bridged_users_admitted
         card_not_idempotent card_timeout_mismatch card_version_unlike_setting chat_not_opened
-        adapter_outdated node_outdated retry_unsupported sandbox_hides
+        adapter_outdated node_outdated retry_unsupported sandbox_hides sandbox_shows_socket
         mode_evades_denial mode_unattended mode_unconfined model_key_missing
         invitation_unaccepted person_unknown preset_expanded project_restricted
         command_needs_shell device_unsigned eviction_on file_exposed not_serving_here

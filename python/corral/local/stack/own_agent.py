@@ -29,7 +29,18 @@ FILE_NAME: Final = "agent.json"
 TURN_TIMEOUT_S: Final = 3_600
 SYSTEM_OPTION: Final = "--system="  # one word, because a prompt may begin with a dash
 SYSTEM_MAX_BYTES: Final = 100_000  # Linux limits an argument to 128 KiB
-INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR")
+INHERITED: Final = (
+    "HOME",
+    "PATH",
+    "USER",
+    "LOGNAME",
+    "SHELL",
+    "LANG",
+    "LC_ALL",
+    "TZ",
+    "TMPDIR",
+    "__NIXOS_SET_ENVIRONMENT_DONE",  # without it, NixOS replaces PATH in Codex's login shell
+)
 SANDBOX_LISTS: Final = ("sandbox_readable", "sandbox_writable")
 TOOL_KEYS: Final = ("sandbox_tools", "sandbox_variables")
 _OPTIONAL_KEYS: Final = (*TOOL_KEYS, "sandbox_instructions")

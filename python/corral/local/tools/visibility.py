@@ -1,4 +1,4 @@
-"""Name what an agent needs and its sandbox hides, for the start and the doctor."""
+"""Name what an agent needs and its sandbox hides, and the sockets that lead out of it."""
 
 import os
 import re
@@ -13,6 +13,7 @@ from corral.core.text import printable
 from corral.local.tools.discovery import list_programs
 from corral.local.tools.installations import holds_secrets
 from corral.local.tools.scripts import has_secret, read_script
+from corral.local.tools.sockets import list_visible_sockets
 from corral.runner.projects.repository import follow_git_file, resolve
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from corral.runner.sandbox.layout import Access, Layout, is_within
@@ -42,13 +43,15 @@ _IMPORT: Final = re.compile(
 def find_hidden(agent: str, plan: SandboxPlan) -> list[Finding]:
     """Return warnings. A sandbox that cannot start has none, because that is a fault."""
     problems: list[tuple[str, str]] = []
+    exposed: list[Finding] = []
     with suppress(CorralError, OSError):
         search_path = plan.variables.get("PATH", os.defpath)
         layout = Sandbox(plan).build_layout([plan.program], search_path, Grant(plan.workplaces))
+        exposed += [_warn_of_socket(agent, path) for path in list_visible_sockets(plan, layout)]
         problems += _check_tools(plan, layout, search_path)
         problems += _check_repositories(plan, layout)
         problems += _check_named_paths(plan, layout)
-    return [
+    return exposed + [
         warning(f"sandbox {agent}", "sandbox_hides", printable(text), printable(hint))
         for text, hint in dict.fromkeys(problems)
     ]
@@ -74,6 +77,15 @@ def format_names(names: Sequence[str]) -> str:
     ordered = sorted(names, key=lambda name: name not in _FAMILIAR)  # familiar ones first
     rest = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
     return ", ".join(ordered[:NAMES_MAX]) + rest
+
+
+def _warn_of_socket(agent: str, path: Path) -> Finding:
+    text = (
+        f"the sandbox shows the socket {path}, whose daemon can act for the agent "
+        "outside the sandbox's limits on files and hosts"
+    )
+    hint = "unless you intend that, name narrower paths in sandbox_readable and sandbox_writable"
+    return warning(f"sandbox {agent}", "sandbox_shows_socket", printable(text), hint)
 
 
 def _is_hidden(path: Path, layout: Layout) -> bool:

@@ -12,7 +12,13 @@ from urllib.parse import urlsplit
 from corral.core.http import proxies
 from corral.runner.network import apis
 from corral.runner.network.hosts import LOCAL_NAMES, Host
-from corral.runner.network.plan import PROXY_PORT, REFUSALS_SUFFIX, Egress, NetworkPlan
+from corral.runner.network.plan import (
+    NODE_PRELOAD,
+    PROXY_PORT,
+    REFUSALS_SUFFIX,
+    Egress,
+    NetworkPlan,
+)
 from corral.runner.network.spec import SPEC_VARIABLE, Route, Spec
 from corral.runner.python_command import build_python_command
 from corral.runner.vendors.providers import PROVIDERS, Endpoint
@@ -20,7 +26,7 @@ from corral.runner.vendors.registry import VENDORS
 
 UNPRIVILEGED_PORT_MIN: Final = 1024
 _LISTENERS: Final = Path(__file__).with_name("listeners.py")
-_PROXY_VARIABLE: Final = re.compile(r"(https?|all|no)_proxy", re.IGNORECASE)
+_PROXY_VARIABLE: Final = re.compile(r"((yarn_)?https?|all|no)_proxy", re.IGNORECASE)
 
 
 def isolate_command(
@@ -119,6 +125,9 @@ def _describe_proxy(inside: Mapping[str, str]) -> dict[str, str]:
     own = ",".join(LOCAL_NAMES)
     variables = {"HTTP_PROXY": url, "HTTPS_PROXY": url, "NO_PROXY": own}
     variables |= {name.lower(): value for name, value in variables.items()}
+    # Yarn 2 and later ignore those. YARN_HTTP_PROXY would cut them off from the sandbox's servers.
+    variables["YARN_HTTPS_PROXY"] = url
+    variables["NODE_OPTIONS"] = f"--require {NODE_PRELOAD} {inside.get('NODE_OPTIONS', '')}".strip()
     java = [inside.get("JAVA_TOOL_OPTIONS", "")]
     for scheme in ("http", "https"):
         java += [f"-D{scheme}.proxyHost=127.0.0.1", f"-D{scheme}.proxyPort={PROXY_PORT}"]

@@ -16,7 +16,7 @@ from typing import ClassVar, Final, Self
 import corral
 from corral.core.errors import ConfigError
 from corral.runner.network.plan import Egress, NetworkPlan
-from corral.runner.sandbox import imports, system_files, temporary
+from corral.runner.sandbox import imports, nix, system_files, temporary
 from corral.runner.sandbox.copies import Copies, read_if_possible
 from corral.runner.sandbox.layout import (
     TEMPORARY,
@@ -180,7 +180,12 @@ class Sandbox:
         variables: Mapping[str, str],
         egress: Egress | None,
     ) -> tuple[list[str], dict[str, str]]:
-        """With a closed network, add the proxy and hide the keys. Raises `ConfigError`."""
+        """Choose Nix's store. With a closed network, also add the proxy and hide the keys.
+
+        Raises `ConfigError`.
+        """
+        store = nix.choose_store(variables, self.plan.home, self.plan.readable, self.plan.writable)
+        variables = {**variables, **store}
         if self.plan.network is None:
             return [*prefix, *command], dict(variables)
         from corral.runner.network.launch import isolate_command
@@ -267,6 +272,7 @@ class Sandbox:
         system_files.extend_profile(layout, self._copies)
         if self.plan.network:
             system_files.add_ssh_proxy(layout, self._copies)
+            system_files.add_node_preload(layout)
         if self.plan.network and grant.egress:
             home = Path(os.path.realpath(self.plan.home))
             imports.silence_agents(self._vendors, home, self._build_bare_prefix(home))

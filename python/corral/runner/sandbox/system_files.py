@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.runner import network
-from corral.runner.network.plan import PROXY_PORT
+from corral.runner.network.plan import NODE_PRELOAD, PROXY_PORT
 from corral.runner.sandbox.copies import Copies, read_if_possible
 from corral.runner.sandbox.layout import VISIBLE, Access, Layout
 from corral.runner.sandbox.programs import trace_links
@@ -80,6 +80,11 @@ def add_ssh_proxy(layout: Layout, copies: Copies) -> None:
         if (content := read_if_possible(path)) is not None:
             setting = os.fsencode(f"ProxyCommand {tunnel} %h %p\n")
             layout.overlays[path] = copies.store(setting + content)
+
+
+def add_node_preload(layout: Layout) -> None:
+    """Mount it outside Corral's folder, which `nix develop` hides if that is in the Nix store."""
+    layout.overlays[NODE_PRELOAD] = Path(__file__).with_name(NODE_PRELOAD.name)
 
 
 def _list_includes(config: str) -> list[Path]:
