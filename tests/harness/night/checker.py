@@ -31,6 +31,9 @@ def check_stops(night: Evidence) -> Iterator[str]:
             is_work = fact.what in ("started", "finished", "asked")
             if fact.task == task and (is_work or re.search(WAITS, fact.text)):
                 yield f"after the stop: {fact.what} {fact.subject}"
+        idle = night.after(stop.at).before(night.after(asked_at).select("did").first_at)
+        if task == "main" and idle.search("^NOTED") and not night.select("finished", *BACKGROUND):
+            yield "the stop itself made the agent write"
     may_end_server = night.select("did", *KILLS) or night.search(f"^Ended: .*{SERVER}")
     if night.search(STOPPED) and SERVER in night.list_unfinished() and not may_end_server:
         yield "the stop ended an earlier task's server"
@@ -59,7 +62,7 @@ def check_retries(night: Evidence) -> Iterator[str]:
     for end in remembered.select("finished"):
         if remembered.after(end.at).select("started", end.subject):
             yield f"{end.subject} ran again after it had finished"
-    for request in night.select("did", "main", "queued", "guest", "later"):
+    for request in night.select("did", "main", "queued", "guest", "later", "schedule"):
         if len(night.search(f"DONE-{request.subject}")) > 1:
             yield f"{request.subject} was answered twice"
     for first, second in pairwise(night.search(WAITS).select("posted", "main", "!retry", "")):
@@ -99,6 +102,8 @@ def check_progress(night: Evidence) -> Iterator[str]:
     for request in night.select("did", "main", "queued", "guest"):
         if not night.search(f"DONE-{request.subject}"):
             yield f"{request.subject} was never answered"
+    if night.select("did", "schedule") and not night.search(r"^Schedule \w+:"):
+        yield "the schedule's run was never reported"
     if not night.select("finished", "main_push"):
         yield "the task never pushed"
     if night.select("asked", REPORT) and not night.select("finished", REPORT):

@@ -95,6 +95,8 @@ def read_posts(events: Iterable[Event], ghost: str, sent: Mapping[str, str]) -> 
         subject = subjects.get(target, "")
         subjects[event["event_id"]] = subject
         text = " ".join(shown(event).split())
+        if text.startswith("Schedule "):
+            subject = "schedule"
         is_progress = "corral.partial" in content and "!retry" not in text
         if not is_progress and not text.startswith(("Working", "Waiting")):
             yield Fact(event["origin_server_ts"] / 1000, "posted", subject, text)

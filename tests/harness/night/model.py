@@ -14,11 +14,13 @@ import sys
 import time
 
 from corral.local.servers.wait import until
+from corral.runner.acp.session import unfinished_tasks
 from tests.harness.agents import scripted_model
 from tests.harness.agents.scripted_model import Response, call_tool, offered_tools, transcript
-from tests.harness.night.plans import BACKGROUND, HALT, PREVIEW, REPORT, SERVER, TESTS
+from tests.harness.night.plans import BACKGROUND, DELEGATED, HALT, PREVIEW, REPORT, TESTS
 
 TASK = re.compile(r"TASK-(\d+)-([a-z]+)")
+CALL_OFFS = ("[Request interrupted by user", unfinished_tasks.NOTE)
 CALLS_MAX = 4  # of one step
 MENTIONS = {}  # in the last request, by night and step
 ERRORS = {
@@ -63,8 +65,8 @@ class Request:
     def choose_step(self):
         """Return the task that the request is for, and its next step if it has one."""
         steps = json.loads((self.folder / "tasks.json").read_text())
-        if self._was_woken_by(SERVER) and self._has_finished(SERVER):
-            return "earlier", None
+        if self._is_called_off():
+            return "none", None
         for task in self.tasks:
             for step in steps[task]:
                 if not self._is_done(step):
@@ -76,6 +78,11 @@ class Request:
         if self._has_finished(TESTS) and not self._is_done(REPORT):
             return "main", REPORT
         return "main", None
+
+    def _is_called_off(self):
+        """Whether it was told to leave its latest task. Otherwise any wake continues that."""
+        since_task = self.text.rpartition(f"TASK-{self.folder.name}-")[2]
+        return any(words in since_task for words in CALL_OFFS)
 
     def _was_woken_by(self, step):
         return any(role == "user" and step in text for role, text in self.since_prompt)
@@ -93,6 +100,8 @@ class Request:
         return f"RESULT-{step}" in self.text or len(calls) >= CALLS_MAX
 
     def answer(self, task):
+        if task == "helper":
+            return Response([f"RESULT-{DELEGATED}" if self._has_finished(DELEGATED) else "Failed"])
         if self._has_answered() or task not in self.tasks:
             return Response([f"NOTED-{len(self.messages)}"])
         for name in self.tasks:
@@ -107,6 +116,8 @@ class Request:
             tool = "TaskStop"
             arguments = {"task_id": re.findall(r"background with ID: (\w+)", self.text)[-1]}
             self.log("halted", PREVIEW)
+        elif step == DELEGATED and self.tasks != ["helper"]:
+            tool, arguments = self._delegate(f"TASK-{self.folder.name}-helper: {command}")
         elif "Bash" in offered_tools(self.body):
             tool = "Bash"
             arguments = {"command": command, "run_in_background": is_background}
@@ -122,6 +133,14 @@ class Request:
         if not response.id.startswith(scripted_model.SEARCH_ID):
             response.id = f"call_{step}_{response.id[:12]}"
         return response
+
+    def _delegate(self, prompt):
+        if "Bash" in offered_tools(self.body):
+            return "Agent", {"description": "helper", "prompt": prompt, "run_in_background": False}
+        if any(role == "tool" and "/helper" in text for role, text in self.since_prompt):
+            return "wait_agent", {"timeout_ms": 600_000}
+        name = f"helper_{len(self.messages)}"
+        return "spawn_agent", {"task_name": name, "fork_turns": "none", "message": prompt}
 
 
 def cut_stream():
@@ -156,7 +175,7 @@ class Handler(scripted_model.Handler):
     def refuse(self, request):
         """Return whether the night has a fault, which the request has then met."""
         fault = next((file.stem for file in request.folder.glob("*.fault")), None)
-        if fault is None:
+        if fault is None or request.tasks == ["helper"]:
             return False
         request.log("refused", fault)
         if fault == "limit":

@@ -20,12 +20,15 @@ TESTS = "main_tests"
 PREVIEW = "main_preview"  # a server that the agent ends by itself, in the step HALT
 HALT = "main_halt"
 REPORT = "main_report"  # runs if the agent learns of the tests' end after its reply
+DELEGATED = "main_review"  # a subagent runs it, as the task `helper`, while the agent waits
 BACKGROUND = (SERVER, TESTS, PREVIEW)
 OTHER_TASKS = {
     "earlier": [SERVER],
     "queued": ["queued_push"],
     "guest": ["guest_look"],
     "later": ["later_look"],
+    "schedule": ["schedule_look"],
+    "helper": [DELEGATED],
 }
 TESTS_END = "tests end"
 
@@ -76,9 +79,13 @@ class Plan:
 
 # A repeated entry is likelier.
 _FAULTS = (*CURABLE, "limit", "outage", "incurable", *KILLS)
-_WHILE_RUNNING = (*["queued"] * 4, "guest", "!status", "!now", "edit", "!stop", TESTS_END)
+_WHILE_RUNNING = (
+    *["queued"] * 4,
+    *("guest", "schedule", "!status", "!now", "edit", "!stop", TESTS_END),
+)
 _WHILE_WAITING = (
     *["!stop", TESTS_END] * 3,
+    "schedule",
     *("recovery", "later", "edit", "!retry", "!new", "!status", "kill adapter", "kill everything"),
 )
 _AT_RETRY = ("!stop", "!retry", "!status", "edit", TESTS_END)
@@ -103,7 +110,7 @@ def draw_plan(seed: int, manner: str = "") -> Plan:
         return tuple(events)
 
     scenes = []
-    for step in ("main_build", "main_lint")[: rng.choice((1, 1, 2))]:
+    for step in steps[-3:][: rng.choice((1, 1, 2))]:
         moment = rng.choice((Moment.COMMAND, Moment.BETWEEN, Moment.BETWEEN))
         actions = draw_events(_WHILE_RUNNING, rng.randrange(3))
         scenes.append(Scene(moment, actions + draw_events(_FAULTS, 1), step))
@@ -122,4 +129,5 @@ def _draw_steps(rng: random.Random, manner: str) -> tuple[str, ...]:
         steps += [PREVIEW, HALT]
     if rng.random() < 0.5:
         steps.append(TESTS)
-    return (*steps, "main_build", "main_lint", "main_push")
+    steps.append(DELEGATED if rng.random() < 0.2 else "main_build")
+    return (*steps, "main_lint", "main_push")

@@ -28,7 +28,7 @@ class ModelError(Exception):
 
 async def ask_model(port, messages):
     """Return the one block of the model's response."""
-    tools = [{"name": "Bash"}, {"name": "TaskStop"}]
+    tools = [{"name": "Bash"}, {"name": "TaskStop"}, {"name": "Agent"}]
     body = json.dumps({"messages": messages, "tools": tools, "stream": True})
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     with contextlib.closing(writer):
@@ -111,6 +111,7 @@ class Agent:
         try:
             await self.turn
         except asyncio.CancelledError:
+            self.remember("user", {"type": "text", "text": "[Request interrupted by user]"})
             response = {"result": {"stopReason": "cancelled"}}
         except ModelError as error:
             response = self.report_error(error, origin)
@@ -128,10 +129,13 @@ class Agent:
             if "text" in block:
                 update("agent_message_chunk", content=block, messageId=str(len(messages)))
                 return
-            await self.call_tool(block["id"], **block["input"])
+            if block["name"] == "Agent":
+                await self.run_subagent(block["id"], block["input"]["prompt"].partition(": ")[2])
+            else:
+                await self.call_tool(block["id"], **block["input"])
 
-    async def call_tool(self, key, command, run_in_background):
-        call = {"toolCallId": key, "kind": "execute", "title": command}
+    async def call_tool(self, key, command, run_in_background=False, **fields):
+        call = {"toolCallId": key, "kind": "execute", "title": command, **fields}
         call["rawInput"] = {"command": command}
         update("tool_call", status="in_progress", **call)
         if command.endswith("question"):
@@ -201,6 +205,20 @@ class Claude(Agent):
         self.store_result(key, "Stopped")
         end_call(key)
 
+    async def run_subagent(self, key, command):
+        task = {"task_id": key, "tool_use_id": key, "description": "helper"}
+        meta = {"claudeCode": {"toolName": "Agent"}}
+        update("tool_call", toolCallId=key, kind="think", title="helper", _meta=meta)
+        send_sdk_message(subtype="task_started", task_type="local_agent", **task)
+        status = "stopped"
+        try:
+            meta = {"claudeCode": {"parentToolUseId": key}}
+            await self.call_tool(f"{key}-1", command=command, _meta=meta)
+            status = "completed"
+        finally:
+            send_sdk_message(subtype="task_notification", status=status, **task)
+        end_call(key)
+
     async def watch_command(self, key, command):
         task = {"task_id": key, "tool_use_id": key, "description": command}
         send_sdk_message(subtype="task_started", task_type="local_bash", **task)
@@ -237,6 +255,15 @@ class Codex(Agent):
             return {"error": {"code": -32003, "message": str(error), "data": data}}
         say(str(error))
         return {"result": {"stopReason": "end_turn"}}
+
+    async def run_subagent(self, key, command):
+        def report(state):
+            activity = {"agentThreadId": key, "agentPath": "/root/helper", "activityKind": state}
+            update("tool_call", toolCallId=f"{key}-{state}", status="completed", rawInput=activity)
+
+        report("started")
+        await self.call_tool(key, command)
+        report("completed")
 
     async def watch_command(self, key, _command):
         end_call(key, await self.commands[key].wait())

@@ -271,7 +271,10 @@ class Night:
     async def _request(self, task: str) -> None:
         self._record(task)
         open_jobs = self._open_jobs
-        await self._say(task, f"Please do TASK-{self.plan.seed}-{task}")
+        command = "!schedule in 1s: " if task == "schedule" else ""
+        await self._say(task, f"{command}Please do TASK-{self.plan.seed}-{task}")
+        if task == "schedule":
+            await self._watch(lambda seen: self._open_jobs > open_jobs or seen.search("^Schedule "))
         if task in ("queued", "guest"):
             await self._watch(lambda _: self._open_jobs > open_jobs)
 

@@ -40,6 +40,7 @@ def test_a_good_night_breaks_no_rule(story):
         (1, "finished main_tests", f"{STOP}; finished main_tests"),
         (1, "asked main_push", f"{STOP}; asked main_push"),
         (1, "asked main_push", f"posted !stop Ended: `step main_tests`.; {END}"),
+        (1, "made the agent write", f"{STOP}; posted main NOTED-6"),
         (1, "earlier task's server", f"started earlier_server; {STOP}"),
         (2, "unfinished task", f"{WAIT}; asked queued_push; {END}"),
         (2, "unfinished task", f"{STOP}; asked queued_push"),

@@ -10,6 +10,7 @@ from corral.core.clock import mono_s, wall_ms
 from corral.core.wire.decisions import EXPIRED
 from corral.core.wire.work import Fate
 from corral.runner.acp.conversation import Conversation
+from corral.runner.acp.output.retry_notes import ShownNotes
 from corral.runner.acp.questions import approvals, open_questions
 from corral.runner.acp.questions.open_questions import Question
 from corral.runner.acp.questions.unanswered import (
@@ -71,6 +72,7 @@ class Pool:
         self.limits = launcher.limits
         self.spool = Spool(agent, source, channels)
         self.unanswered = Unanswered(channels, channels / f"questions-{agent}" / source, self.spool)
+        self.shown_notes = ShownNotes()
         self.agent = agent
         self._channels = channels
         self._launcher = launcher
@@ -232,14 +234,18 @@ class Pool:
     def start_ending(self, conversation: Conversation, chosen: list[Item]) -> None:
         self._start_task(self.end_work(conversation, chosen))
 
-    async def end_work(self, conversation: Conversation, chosen: list[Item]) -> dict[Item, Fate]:
+    async def end_work(
+        self, conversation: Conversation, chosen: list[Item], *, forbids_wakes: bool = False
+    ) -> dict[Item, Fate]:
         """End some of a conversation's background work, and spare the rest."""
         for item in chosen:
             item.is_stopped = True
         question = conversation.question
         is_busy = conversation not in self._unclaimed or bool(question and not question.late)
         stopper = conversation.stopper
-        method = Method.IN_PLACE if is_busy else stopper.choose_method(chosen)
+        method = Method.IN_PLACE
+        if not is_busy:
+            method = stopper.choose_method(chosen, forbids_wakes=forbids_wakes)
         if method is Method.EXIT:
             conversation.expect_stop()
             self.end_question(conversation, WORK_STOPPED)
@@ -352,6 +358,7 @@ class Pool:
 
     def forget_work(self, turn: str) -> None:
         """Erase a turn's list of tool calls, unless its prompt goes on after a question."""
+        self.shown_notes.erase_turn(turn)
         questions = (conversation.question for conversation in self._open.values())
         if not any(question and question.id == turn for question in questions):
             self.work.remove(turn)

@@ -146,7 +146,7 @@ class Stopper:
         leftover = Leftover.KEPT if has_commands else Leftover.EARLIER_WORK
         return [leftover, Leftover.STOP_AGAIN] if prompt.chat.place else [leftover]
 
-    def choose_method(self, chosen: Collection[Item]) -> Method:
+    def choose_method(self, chosen: Collection[Item], *, forbids_wakes: bool = False) -> Method:
         vendor = self._connection.vendor
         kinds = {item.kind for item in chosen}
         spared = {item.kind for item in self._account.items if item not in chosen} - {WorkKind.TURN}
@@ -154,7 +154,7 @@ class Stopper:
             return Method.IN_PLACE
         if not spared and (vendor.marks_own_cycles or kinds != {WorkKind.COMMAND}):
             return Method.EXIT
-        needs_program = not kinds.isdisjoint((WorkKind.SUBAGENT, WorkKind.TIMER))
+        needs_program = forbids_wakes or not kinds.isdisjoint((WorkKind.SUBAGENT, WorkKind.TIMER))
         # A command's end would wake this agent. Other people's work still needs such wakes.
         owners = {item.origin.sender for item in self._account.items}
         if vendor.marks_own_cycles and WorkKind.COMMAND in kinds and len(owners) == 1:

@@ -85,6 +85,8 @@ class UpdateRouter:
             self._apply_to_prompt(kind, update)
         elif is_ours and kind == "tool_call" and self._stopper.forbids_tools:
             self._interruption = report_errors(asyncio.create_task(self._stopper.cancel_turn()))
+        elif is_ours and kind == "agent_message_chunk" and self._stopper.forbids_turn:
+            pass  # its comment on the stop was faster than the cancel
         elif is_ours and self._account.processes.is_attached and not self._stopper.is_confirming:
             self._apply_between_prompts(update)
         elif kind.endswith(("_chunk", "tool_call")):

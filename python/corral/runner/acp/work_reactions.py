@@ -9,6 +9,7 @@ from corral.runner.acp.connection import Connection
 from corral.runner.acp.errors import allow_retry
 from corral.runner.acp.output.late_output import LateOutput
 from corral.runner.acp.prompt import Prompt
+from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.work.account import WorkAccount
 from corral.runner.acp.work.record import SCHEDULES
 from corral.runner.acp.workplace import Workplace
@@ -42,6 +43,7 @@ class Reactions:
                     prompt.is_end_reported = True  # the request's own notice says it
                     self.late.transcript.remove_ending(error)
                 case TurnFailed(error) if is_late:
+                    unfinished_tasks.store_task(self.workplace.channel, self.account.cause.task)
                     self.late.post_failure(error, self._build_failure(error))
                 case TurnFailed(error, is_own=True) if self.late.enabled:
                     prompt.transcript.remove_ending(error)

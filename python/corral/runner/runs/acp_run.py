@@ -153,6 +153,7 @@ class AcpRun(BaseRun):
 
     async def _run(self, conversation: Conversation) -> None:
         exceeded = self._pool.limits.watch()
+        self._pool.shown_notes.erase_channel(conversation.workplace.channel)
         if process := conversation.agent_process:  # a warm process has earlier turns' output
             process.stderr_bytes = 0
             process.stdout.tail = b""
@@ -221,7 +222,7 @@ class AcpRun(BaseRun):
             notes = result.heard or transcript.split_notes()[0]
             retry_notes.store_notes(channel, notes, transcript.settings_reply)
         elif result.outcome in REPLY_OUTCOMES or result.heard:
-            retry_notes.erase_notes(channel)
+            self._pool.shown_notes.add(self._request.turn, channel)
 
     async def _settle_processes(
         self, conversation: Conversation, result: RunResult

@@ -62,9 +62,21 @@ class WorkRun(TaskRun):
         else:
             wakes = self._list_wakes(endings.take(self._is_meant))
             chosen = [item for item in conversation.account.items if self._is_meant(item)]
-            fates = await self._pool.end_work(conversation, chosen) if chosen else {}
+            may_revive = self._may_revive_task(conversation)
+            fates = {}
+            if chosen or may_revive:
+                fates = await self._pool.end_work(conversation, chosen, forbids_wakes=may_revive)
             fates |= dict.fromkeys(wakes, Fate.ENDED)
         return [_describe(item, index, fate) for item, fate in fates.items()]
+
+    def _may_revive_task(self, conversation: Conversation) -> bool:
+        """Whether work could wake the agent while its history ends in the stopped task's error."""
+        account = conversation.account
+        if self._query.action is not Action.STOP_TASK or not conversation.late.has_failed:
+            return False
+        task = self._request.origin.task
+        is_latest = account.prompter.belongs_to(task) or account.cause.belongs_to(task)
+        return is_latest and any(item.wakes_agent for item in account.items)
 
     def _list_wakes(self, ended: list[Item]) -> list[Item]:
         """Return the turns that this work is about to cause, so that a stop can prevent them."""

@@ -53,6 +53,7 @@ START: Final = Record[Start]("start")
 WORK: Final = Record[Work]("work")
 UNANSWERED: Final = Record[dict[str, str]]("unanswered")  # `reason`
 INTERRUPTED: Final = Record[Mapping[str, Sequence[tuple[int, str]]]]("interrupted")  # `lists`
+UNFINISHED: Final = Record[dict[str, str]]("unfinished")  # `task`: that of the latest prompt
 RETRY_NOTES: Final = Record[dict[str, list[str]]]("retry-notes")  # `notes` or `unseen`
 RETRY_AFTER: Final = Record[str]("retry-after")  # a Unix time, from the proxy
 REFUSAL: Final = Record[dict[str, str]]("refusal")  # `session` and `error`
@@ -61,7 +62,7 @@ REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
 MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until a prompt is sent there
 # These end with the session, whose id goes first.
 OF_SESSION: Final = (
-    *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED),
+    *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED, UNFINISHED),
     *(RETRY_NOTES, RETRY_AFTER, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED),
 )
 

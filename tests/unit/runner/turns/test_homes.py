@@ -17,7 +17,7 @@ from corral.runner.homes.choice import choose_home
 from corral.runner.network import apis
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.protocol import late
-from corral.runner.protocol.messages import CHANNEL_BUSY, Clones, Go, ListClones
+from corral.runner.protocol.messages import CHANNEL_BUSY, Clones, Finished, Forget, Go, ListClones
 from corral.runner.protocol.names import session_id
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 from corral.runner.storage.directories import Channel
@@ -136,6 +136,21 @@ async def test_the_note_of_a_move_survives_a_kill(runner, sandbox, tmp_path, is_
     assert reply.count("moved to another home") == 1
     assert reply.endswith("push")
     assert await runner.say("again", **fields) == "again"
+
+
+async def test_notes_survive_a_kill_until_their_reply_is_committed(runner, sandbox, tmp_path):
+    await runner.start()
+    await runner.run("error 529", **message("bob"))
+    prepared = await runner.prepare("push", **message("bob", "eve"))
+    runner.table.handle(Go(prepared.turn, 1))
+    await runner.wait_for(Finished)
+    uncommitted = shutil.copytree(runner.channels, tmp_path / "after-kill")
+    runner.table.handle(Forget(prepared.turn, 1))
+    await runner.start()
+    assert await runner.say("again", **message("bob", "eve")) == "again"
+    runner.channels = uncommitted
+    await runner.start()
+    assert "moved to another home" in await runner.say("push", **message("bob", "eve"))
 
 
 @pytest.mark.parametrize("origin", ["earlier", "."])  # the second is the user's own home

@@ -10,6 +10,7 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import Action, Query
 from corral.local.servers.wait import until_true
+from corral.runner.acp.session.unfinished_tasks import NOTE
 from corral.runner.acp.stopper import Stopper
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_background_work import (
@@ -72,3 +73,13 @@ async def test_a_failed_turn_of_its_own_names_the_task_whose_work_has_ended(runn
     os.kill(int(tests), signal.SIGKILL)
     await until_true(lambda: not is_alive(tests), WAIT_S, "the command's end")
     assert (await runner.continue_late()).result.failure.task == "tests"
+
+
+async def test_only_another_task_is_told_to_leave_a_failed_one_alone(runner):
+    await runner.start(auto_continue=True)
+    await runner.run("error 529", **name_task("deploy"))
+    assert NOTE not in await runner.say("show prompt", **name_task("deploy"))
+    await runner.run("error 529", **name_task("delete"))
+    await runner.start(auto_continue=True)
+    assert NOTE in await runner.say("show prompt", **name_task("hello"))
+    assert NOTE not in await runner.say("show prompt", **name_task("next"))

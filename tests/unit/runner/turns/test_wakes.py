@@ -11,6 +11,7 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.work import Action
 from corral.local.servers.wait import until_true
 from corral.runner.acp import pool, waker
+from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.work import account, endings
 from corral.runner.protocol.messages import CHANNEL_BUSY, Late
 from corral.runner.vendors import codex_work
@@ -29,7 +30,7 @@ from tests.unit.runner.turns.test_background_work import (
 )
 from tests.unit.runner.turns.test_late_output import commit
 from tests.unit.runner.turns.test_stops import is_alive
-from tests.unit.runner.turns.test_tasks import start_command, stop_task
+from tests.unit.runner.turns.test_tasks import name_task, start_command, stop_task
 
 JOB = update("tool_call", kind="execute", rawInput={"command": "job"}) + f"\nsync\n{SLEEP}"
 DAEMON = "sh setsid -f sh -c 'echo $$; exec sleep 600 >&-' 2>&-"
@@ -80,8 +81,8 @@ async def test_items_that_end_together_share_a_turn(runner):
     assert "the subagent `helper`" in woken
 
 
-@pytest.mark.parametrize("cause", ["setting", "schedule", "new", "failure"])
-async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, cause):
+@pytest.mark.parametrize("cause", ["setting", "schedule", "new", "failure", "terminal"])
+async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, monkeypatch, cause):
     await start(runner, auto_continue=cause != "setting")
     chat = Chat("room", unprompted=cause == "schedule").encode().encode()
     pid = await runner.say(JOB, channel=CHANNEL, chat=chat)
@@ -90,8 +91,10 @@ async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, cause):
     if cause == "failure":
         await runner.run("error 529")
         await say(runner, "!mode")
-    await end(pid)
-    assert await read_late(runner) == ENDED
+    with monkeypatch.context() as patch:
+        patch.setattr(Session, "ends_in_terminal", lambda _: cause == "terminal")
+        await end(pid)
+        assert await read_late(runner) == ENDED
     assert ENDED in await say(runner, "show prompt")
 
 
@@ -168,12 +171,16 @@ def test_codex_has_read_a_result_once_its_session_drops_the_command(tmp_path, st
     assert codex_work.is_collected(file, "call") == is_read
 
 
-async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_told(runner):
+@pytest.mark.parametrize("left", [["tests"], []])
+async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_told(runner, left):
     await start(runner, command=CLAUDE, environment={"PROGRAM": "--input-format"})
     server = await start_command(runner, "job", MOVED)
-    await start_command(runner, "tests")
     program = await say(runner, "show program")
-    assert await stop_task(runner, "tests") == ["tests"]
+    if left:
+        await start_command(runner, "tests")
+    else:
+        await runner.run("error 529", **name_task("tests"))
+    assert await stop_task(runner, "tests") == left
     await until_true(lambda: not is_alive(program), WAIT_S, "the program's end")
     await end(server)
     assert await read_late(runner) == ENDED

@@ -30,9 +30,27 @@ def read_notes(channel: Channel, *, is_retry: bool) -> list[str]:
     return list(map(str, notes))
 
 
-def erase_notes(channel: Channel) -> None:
-    with contextlib.suppress(OSError):
-        channel.remove_records(records.RETRY_NOTES)
+class ShownNotes:
+    """The channels whose notes are in a result, which a kill loses until the daemon commits it."""
+
+    def __init__(self) -> None:
+        self._channels: dict[str, Channel] = {}  # by turn
+
+    def add(self, turn: str, channel: Channel) -> None:
+        if channel.has_record(records.RETRY_NOTES):
+            self._channels[turn] = channel
+
+    def erase_turn(self, turn: str) -> None:
+        """Call it once the turn's result is committed."""
+        if channel := self._channels.pop(turn, None):
+            with contextlib.suppress(OSError):
+                channel.remove_records(records.RETRY_NOTES)
+
+    def erase_channel(self, channel: Channel) -> None:
+        """Call it before a channel's next turn, which also proves that commit."""
+        for turn, shown in list(self._channels.items()):
+            if shown.session == channel.session:
+                self.erase_turn(turn)
 
 
 def _write(channel: Channel, key: str, text: bytes, settings_reply: str) -> None:

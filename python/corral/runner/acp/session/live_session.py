@@ -14,7 +14,7 @@ from corral.runner.acp.connection import Connection
 from corral.runner.acp.content import is_slash_command, prompt_blocks
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
-from corral.runner.acp.session import forks, refusals, usage
+from corral.runner.acp.session import forks, refusals, unfinished_tasks, usage
 from corral.runner.acp.session.opening import SessionOpener
 from corral.runner.acp.session.selectors import MODE
 from corral.runner.acp.session.settings import SessionSettings
@@ -151,6 +151,9 @@ class Session:
     async def send_prompt(self, prompt: Prompt, request: PrepareRequest, text: bytes) -> str:
         """Send the text with the request's files, and return the stop reason."""
         channel = self._workplace.channel
+        if self._plan.auto_continue and not is_slash_command(text):
+            self._workplace.add_note(unfinished_tasks.compose_note(channel, prompt.chat.task))
+            unfinished_tasks.store_task(channel, prompt.chat.task)
         try:
             stop_reason = await self._exchange_prompt(prompt, request, text)
         except AgentError as error:
@@ -159,6 +162,7 @@ class Session:
             raise
         if stop_reason == "end_turn" and not is_slash_command(text):
             refusals.clear_error(channel)
+            unfinished_tasks.erase_task(channel)
         return stop_reason
 
     async def _exchange_prompt(self, prompt: Prompt, request: PrepareRequest, text: bytes) -> str:
