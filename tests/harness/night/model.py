@@ -66,7 +66,7 @@ class Request:
         """Return the task that the request is for, and its next step if it has one."""
         steps = json.loads((self.folder / "tasks.json").read_text())
         if self._is_called_off():
-            return "none", None
+            return "dropped", None
         for task in self.tasks:
             for step in steps[task]:
                 if not self._is_done(step):
@@ -85,7 +85,8 @@ class Request:
         return any(words in since_task for words in CALL_OFFS)
 
     def _was_woken_by(self, step):
-        return any(role == "user" and step in text for role, text in self.since_prompt)
+        """Claude merges a failed turn's message into the next, so look at all of their text."""
+        return f"step {step}" in self.text.rpartition("DONE-")[2]
 
     def _has_finished(self, step):
         return "finished" in (self.folder / f"{step}.marker").read_text()

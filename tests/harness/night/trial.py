@@ -15,7 +15,7 @@ from typing import IO
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
 from corral.local.stack.bridge import ghost_of
-from tests.harness.chain.stack import AGENT
+from tests.harness.chain.stack import AGENT, PATIENCE_S
 from tests.harness.night import checker, evidence, plans
 from tests.harness.night.evidence import Evidence, Fact
 from tests.harness.night.plans import Moment, Plan, Scene
@@ -58,6 +58,7 @@ class Night:
         self._approved: set[str] = set()
         self._open_jobs = 0
         self._retries = 0
+        self._notices = 0
         self._busy_at = 0.0
         self._fault = ""  # the latest that has failed a turn
 
@@ -108,6 +109,11 @@ class Night:
             lambda seen: not any(checker.check_progress(seen)), 3 * QUIET_S, skips_waits=True
         )
         await self._watch(skips_waits=True)
+        # All rooms' notices share one queue, so this room's silence says nothing about its own.
+        while self._notices and self._measure_silence_s() < PATIENCE_S:
+            await self._look()
+            await wait.at(time.monotonic() + PAUSE_S)
+        await self._look()
 
     @staticmethod
     def _is_reported(step: str) -> Condition:
@@ -116,8 +122,9 @@ class Night:
     # ------------------------------------------------------------ moments
 
     async def _look(self) -> None:
-        self._open_jobs, self._retries, notices = await self._stack.pool.fetchrow(OPEN, self._room)
-        if self._open_jobs or notices:
+        counts = await self._stack.pool.fetchrow(OPEN, self._room)
+        self._open_jobs, self._retries, self._notices = counts
+        if self._open_jobs or self._notices:
             self._busy_at = time.time()
         events = list(self._stack.person.timeline.get(self._room, ()))
         posts = evidence.read_posts(events, GHOST, self._sent)
@@ -229,7 +236,7 @@ class Night:
         if kill in plans.OWN_KILLS:
             lineage = [int(pid) for pid in (self._folder / "lineage").read_text().split()]
             self._record(kill)
-            has_hit = self._stack.kill_agent(kill, lineage)
+            has_hit = await asyncio.to_thread(self._stack.kill_agent, kill, lineage)
             if not has_hit:
                 self._deeds.pop()
             return has_hit

@@ -56,6 +56,15 @@ async def test_the_stop_of_a_task_ends_its_work_and_the_agents_reaction(runner, 
     await asyncio.wait_for(is_cancelled.wait(), WAIT_S)
 
 
+async def test_claudes_comment_on_a_stop_is_not_posted(runner):
+    await runner.start(command=CLAUDE, late_output=True)
+    await stop(runner, f"sh {WORK}\nend\nThe tests failed.\nrun deploy")
+    runner.resume_agent()
+    await until_true(lambda: runner.decisions, WAIT_S, "its reaction")
+    await runner.stop()
+    assert not list(runner.channels.glob("late-*/*/*"))
+
+
 async def test_the_stop_of_a_running_retry_ends_the_work_of_earlier_attempts(runner):
     await runner.start(late_output=True)
     server = await start_command(runner, "server")
