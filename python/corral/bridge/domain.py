@@ -34,7 +34,7 @@ Other columns refine the state. "Begins in" lists the states in which a job can 
 | waits for a connection | `wait_cause IN ('reconnect', 'offline')` | `pending`, `a2a_prepared`, `awaiting_task`, `awaiting_input` | once `offline`, other agents' jobs pass it |
 | waits for its turn | `wait_cause IN ('delivery', 'inbox', 'busy', 'questions', 'conversation', 'terminal', 'restart', 'agent')` | `awaiting_task` | its gateway has the task, which has not started |
 | waits to be retried | `wait_cause = 'automatic_retry'` | `pending` | it follows a failed job at `retry_at`, and later jobs pass it |
-| parked | `wait_cause = 'parked'` | `pending` | it was queued behind a failed job, and follows that one's retry |
+| dependent | `wait_cause = 'behind_failure'` | `pending` | it was queued behind a failed job, and follows that one's retry |
 | held | `held` | `awaiting_task` | it waits for an operator, and later jobs pass it |
 | aside | `aside_to IS NOT NULL` | `pending` | written during an approval; it runs only after a yes |
 

@@ -16,7 +16,7 @@ class Cause(StrEnum):
     FULL = "full"  # the agent accepts no more tasks
     WORKERS = "workers"  # for a slot; stored only if the job was claimed without one
     AUTOMATIC_RETRY = "automatic_retry"  # see sql/automatic_retries.sql
-    PARKED = "parked"  # behind such a retry; see sql/parked.sql
+    BEHIND_FAILURE = "behind_failure"  # behind such a retry; see sql/dependents.sql
     ANSWER = "answer"
     CANCEL = "cancel"
     EARLIER = "earlier"
@@ -41,7 +41,7 @@ TEXTS: Final[Mapping[str, str]] = {
         "The work may still run."
     ),
     Cause.AUTOMATIC_RETRY: "An automatic retry is planned.",
-    Cause.PARKED: "Waiting for the retry of an earlier request.",
+    Cause.BEHIND_FAILURE: "Waiting for the retry of an earlier request.",
     Cause.EARLIER: "Waiting for an earlier request in this room.",
     Cause.RETRY: "Not sent yet: the last attempt failed. I will try again.",
     Cause.RESPONSE: "Waiting for the agent's response.",

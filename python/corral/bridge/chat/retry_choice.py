@@ -41,7 +41,7 @@ class PastJob:
     is_in_view: bool  # it is in the command's thread, if that has one
     resets_at_ms: int | None = None  # None: an older release stored only `cause`
     has_commands: bool = False
-    was_parked: bool = False  # so it is older than `created_at` says
+    was_dependent: bool = False  # so it is older than `created_at` says
 
     @property
     def is_request(self) -> bool:
@@ -123,7 +123,7 @@ def _select_replied(group: Group) -> Group:
 def _has_moved_on(failed: PastJob, jobs: Sequence[PastJob]) -> bool:
     """A message that already waited when the job failed does not count."""
     ended_at = failed.ended_at or failed.created_at
-    requests = [job for job in jobs if job.is_request and not job.was_parked]
+    requests = [job for job in jobs if job.is_request and not job.was_dependent]
     return any(job.created_at > ended_at for job in requests)
 
 

@@ -25,8 +25,8 @@ from corral.bridge.ledger import (
     audit,
     budgets,
     conversations,
+    dependents,
     kinds,
-    parked,
     snapshot,
     steering,
 )
@@ -301,9 +301,9 @@ class LedgerAdmission:
                 await steering.mark_request(connection, job.job_id, job.mention)
         redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
         redacted += await self._write_redactions(connection, plan.redacted_in_retry)
-        await parked.park_delayed(connection, plan.delayed)
+        await dependents.defer_delayed(connection, plan.delayed)
         if plan.canceled:
-            await parked.settle_messages(connection)
+            await dependents.settle_messages(connection)
         await budgets.limit_notices(connection, plan.windowed, self._limits.budgets)
         return redacted
 

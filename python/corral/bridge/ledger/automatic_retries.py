@@ -10,7 +10,7 @@ from corral.bridge.chat.retry_policy import LATE, Event
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
-from corral.bridge.ledger import kinds, parked
+from corral.bridge.ledger import dependents, kinds
 from corral.core.chat.commands import COMMANDS
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
@@ -83,7 +83,7 @@ async def drop_obsolete(connection: Connection) -> list[Any]:
             await give_up(connection, row, _BECAUSE[obstacle])
         else:
             await _cancel(connection, row, _BECAUSE[obstacle])
-    await parked.settle_messages(connection)
+    await dependents.settle_messages(connection)
     return waiting
 
 

@@ -19,7 +19,7 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
-from corral.bridge.ledger import automatic_retries, background, kinds, parked, steering
+from corral.bridge.ledger import automatic_retries, background, dependents, kinds, steering
 from corral.bridge.ledger.admission_plan import NewJob, Plan
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.schedules import commands, edits, retries, store
@@ -61,7 +61,7 @@ class Link:
     job_id: str = ""
     input_generation: int = 0
     is_report: bool = False  # the job only posts late output
-    awaits_retry: bool = False  # it is an automatic retry or a parked message, and not queued
+    awaits_retry: bool = False  # it is an automatic retry or a dependent message, and not queued
     events: Sequence[str] = ()  # further events that name it
 
     @property
@@ -139,7 +139,7 @@ class Conversations:
 
     async def read_unsent(self, job_ids: Sequence[str]) -> Sequence[Any]:
         """Likewise, the jobs that did not run because these had not finished."""
-        rows = await self._ledger.fetch(parked.SQL["list_unsent"], job_ids)
+        rows = await self._ledger.fetch(dependents.SQL["list_unsent"], job_ids)
         return await self.read_requests([row["job_id"] for row in rows]) if rows else ()
 
     async def follows_offer(self, room_id: str, sender: str, reply_to: str | None) -> bool:
@@ -206,7 +206,7 @@ async def _write_details(connection: Connection, job: NewJob) -> None:
         await connection.execute(SQL["mark_standalone"], job.job_id, *flags)
     if request.retry_of and job.reason is None:
         await claim_retry(connection, job.job_id, request)
-        await parked.repeat_messages(connection, job.job_id, request.unsent)
+        await dependents.repeat_messages(connection, job.job_id, request.unsent)
         await automatic_retries.drop_obsolete(connection)
 
 

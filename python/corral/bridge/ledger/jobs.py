@@ -110,7 +110,7 @@ class Job:
     summary: Summary = field(default_factory=Summary)  # the kind of its message, and its commands
     only_shows: bool = False
     caused_by: str | None = None
-    holds_queue: bool = False  # see sql/parked.sql
+    holds_queue: bool = False  # see sql/dependents.sql
     queued_behind: str | None = None
 
     @classmethod

@@ -143,7 +143,7 @@ class LeasedJob:
             await self.change("spent", cost)
 
     async def hold_queue(self) -> None:
-        """Have the messages behind the job parked if it ends unfinished."""
+        """Have the messages behind the job deferred if it ends unfinished."""
         await self.change("hold_queue")
 
     async def record_cause(self, first_job: str) -> None:

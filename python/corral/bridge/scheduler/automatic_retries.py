@@ -12,7 +12,7 @@ from corral.bridge.chat import retry_policy
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RATE_LIMITS, Limits, Reason
 from corral.bridge.incoming import Mention, Refusal
-from corral.bridge.ledger import automatic_retries, budgets, conversations, parked, unprompted
+from corral.bridge.ledger import automatic_retries, budgets, conversations, dependents, unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.core.crashpoints import crashpoint
 
@@ -27,7 +27,7 @@ class AutomaticRetries:
 
     async def advance(self) -> None:
         async with self.ledger.connection() as connection:
-            has_decided = await parked.has_decided(connection)
+            has_decided = await dependents.has_decided(connection)
         async with self.ledger.connection() as connection, connection.transaction():
             await automatic_retries.adopt_schedules(connection)
             waiting = await automatic_retries.list_waiting(connection)
@@ -57,7 +57,7 @@ class AutomaticRetries:
             else:
                 await automatic_retries.enqueue(connection, turn, request)
                 await conversations.claim_retry(connection, head["job_id"], request)
-            await parked.settle_messages(connection)
+            await dependents.settle_messages(connection)
             crashpoint(crashpoints.RETRY_WRITTEN)
         crashpoint(crashpoints.RETRY_QUEUED)
 
@@ -79,7 +79,7 @@ def _list_turn(waiting: Sequence[Any]) -> list[Any]:
     for row in later:
         if row["ghost"] != head["ghost"] or row["key"] != head["key"]:
             continue
-        if turn[-1]["has_parked"]:  # those messages come first
+        if turn[-1]["has_dependents"]:  # those messages come first
             break
         is_same_place = all(row[name] == head[name] for name in ("sender", "thread_root"))
         if not (is_same_place and row["failed_early"]) or row["separate"] or head["separate"]:

@@ -36,13 +36,13 @@ obstacles AS (
                SELECT bool_or(l.commands && $1::text[] AND NOT (l.only_shows OR was_queued)) AS moves,
                       -- A request that is still open may yet fail at the same limit or outage.
                       bool_or(is_request AND l.terminal_at IS NULL
-                              AND l.wait_cause IS DISTINCT FROM 'parked') AS is_undecided,
+                              AND l.wait_cause IS DISTINCT FROM 'behind_failure') AS is_undecided,
                       bool_or(is_request AND NOT was_queued AND (is_kill OR l.reason IS NOT NULL AND NOT (
                           l.failed_early AND l.continue_at IS NOT NULL))) AS overtakes
                  FROM bridge_delegations AS l,
                       LATERAL (SELECT l.origin = 'message' AND NOT (l.is_command OR l.only_shows)
                                       AS is_request,
-                                      -- It was parked, or will be when the failing job ends.
+                                      -- It was deferred, or will be when the failing job ends.
                                       l.queued_behind IS NOT NULL
                                       OR d.terminal_at IS NULL AND l.state = 'pending'
                                       AS was_queued) AS kind
@@ -89,7 +89,7 @@ failed AS (
 -- and wait again. One may be $3 late, not counting the time that it waits for those.
 SELECT w.*, bridge_conversation_key(w) AS key, f.failed_early,
        EXISTS (SELECT FROM bridge_delegations
-                WHERE terminal_at IS NULL AND queued_behind = f.job_id) AS has_parked,
+                WHERE terminal_at IS NULL AND queued_behind = f.job_id) AS has_dependents,
        is_next AND w.retry_at <= statement_timestamp() AS is_due,
        coalesce(obstacle, CASE
            WHEN w.canceled_by IS NOT NULL THEN 'stopped'

@@ -30,7 +30,7 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
              WHERE c.job_id = d.job_id AND c.kind = 'question'
                AND c.input_generation = d.input_generation),
            choices, job_id, input_generation, origin = 'late' AND input_generation = 0 AND continue_at IS NULL,
-           retry_at IS NOT NULL OR wait_cause IS NOT DISTINCT FROM 'parked',
+           retry_at IS NOT NULL OR wait_cause IS NOT DISTINCT FROM 'behind_failure',
            CASE WHEN failed_job IS NOT NULL OR state <> 'pending' THEN bridge_job_events(d) ELSE '{}' END
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
@@ -87,7 +87,7 @@ WITH notices AS MATERIALIZED (
 SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.withdrawn_by,
        -- An older bridge also took `/clear TEXT` for a command, so one that had a turn may be work.
        d.is_command AND (d.kind IS NOT NULL OR d.attempts = 0) AS is_command,
-       cardinality(d.commands) > 0 AS has_commands, d.queued_behind IS NOT NULL AS was_parked,
+       cardinality(d.commands) > 0 AS has_commands, d.queued_behind IS NOT NULL AS was_dependent,
        coalesce(d.reply_pending_at, d.terminal_at) AS ended_at,
        ARRAY[d.ghost, d.room_id, d.thread_root, split_part(d.context_key, E'\n', 1),
              (SELECT count(*)::text FROM notices AS n
@@ -114,7 +114,7 @@ SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.
  WHERE d.sender = $1 AND coalesce(d.moved_to, d.room_id) = $2
    AND (d.origin = 'message'
         OR d.origin = 'late' AND d.retryable AND strpos(bridge_conversation_key(d), E'\n') = 0)
-   AND d.ghost = coalesce($3, d.ghost) AND d.retry_at IS NULL AND d.wait_cause IS DISTINCT FROM 'parked'
+   AND d.ghost = coalesce($3, d.ghost) AND d.retry_at IS NULL AND d.wait_cause IS DISTINCT FROM 'behind_failure'
    AND (d.terminal_at IS NULL OR d.terminal_at > statement_timestamp() - interval '24 hours'
         OR d.job_id IN (SELECT unnest(retry_job || retry_with) FROM bridge_schedules
                          WHERE retry_job IS NOT NULL

@@ -28,10 +28,10 @@ SELECT count(*) AS open,
            SELECT count(*) AS n FROM bridge_delegations
             WHERE terminal_at IS NULL GROUP BY room_id) AS rooms), 0) AS fullest_room,
        coalesce(extract(epoch FROM statement_timestamp() - min(created_at) FILTER (
-           WHERE retry_at IS NULL AND wait_cause IS DISTINCT FROM 'parked')), 0)::float8 AS oldest_s,
+           WHERE retry_at IS NULL AND wait_cause IS DISTINCT FROM 'behind_failure')), 0)::float8 AS oldest_s,
        count(*) FILTER (
            WHERE due_at < statement_timestamp() - $1::interval AND retry_at IS NULL
-             AND wait_cause IS DISTINCT FROM 'parked'
+             AND wait_cause IS DISTINCT FROM 'behind_failure'
              AND (lease_expires_at IS NULL
                   OR lease_expires_at < statement_timestamp() - $1::interval)
              AND NOT EXISTS (SELECT FROM bridge_delegations AS older

@@ -33,7 +33,7 @@ SELECT later.* FROM bridge_delegations AS head
     ON later.terminal_at IS NULL AND later.room_id = head.room_id AND later.seq > head.seq
    AND later.ghost = head.ghost AND later.context_key IS NOT DISTINCT FROM head.context_key
  WHERE head.job_id = $1 AND later.state = 'pending' AND later.retry_at IS NULL
-   AND later.wait_cause IS DISTINCT FROM 'parked' ORDER BY later.seq;
+   AND later.wait_cause IS DISTINCT FROM 'behind_failure' ORDER BY later.seq;
 
 -- name: corrections
 SELECT * FROM bridge_delegations

@@ -76,11 +76,11 @@ RETURNING state;
 
 -- name: gauges
 -- A job that only waits for an agent's work or question on an older one has no age, nor has a
--- waiting retry or a parked message.
+-- waiting retry or a dependent message.
 SELECT state, count(*) AS jobs,
        coalesce(extract(epoch FROM statement_timestamp() - min(created_at) FILTER (
            WHERE state <> 'pending' OR error_code IS NOT NULL
-              OR retry_at IS NULL AND wait_cause IS DISTINCT FROM 'parked' AND NOT EXISTS (
+              OR retry_at IS NULL AND wait_cause IS DISTINCT FROM 'behind_failure' AND NOT EXISTS (
                SELECT FROM bridge_delegations AS older
                 WHERE older.terminal_at IS NULL AND older.room_id = d.room_id AND older.seq < d.seq
                   AND older.state IN ('awaiting_task', 'awaiting_input')

@@ -165,7 +165,7 @@ SELECT bridge_queue_stop(d, d.job_id || s.schedule_id)
 
 -- name: peek
 -- Seconds until a schedule is due (NULL if none is), whether a run has ended uncounted, and whether
--- any is uncounted. Last, whether an automatic retry or a parked message waits.
+-- any is uncounted. Last, whether an automatic retry or a dependent message waits.
 SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_at IS NOT NULL)
                           - statement_timestamp())::float8 AS due_in_s,
        (SELECT count(*) FROM bridge_schedules AS s
@@ -175,7 +175,7 @@ SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_
        (SELECT min(open_job_id) FROM bridge_schedules) IS NOT NULL AS has_runs,
        (SELECT min(retry_job) FROM bridge_schedules WHERE is_automatic AND state <> 'ended') IS NOT NULL
            OR EXISTS (SELECT FROM bridge_delegations
-                       WHERE terminal_at IS NULL AND (retry_at IS NOT NULL OR wait_cause = 'parked'))
+                       WHERE terminal_at IS NULL AND (retry_at IS NOT NULL OR wait_cause = 'behind_failure'))
            AS has_retries;
 
 -- name: waiting_runs

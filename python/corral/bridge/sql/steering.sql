@@ -31,7 +31,7 @@ SELECT d.aside_to IS NOT NULL AS is_aside, d.attachments IS NOT NULL AS has_file
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost)
                   AND seq < d.seq AND state <> 'reply_pending' AND retry_at IS NULL
-                  AND wait_cause IS DISTINCT FROM 'parked') AS is_queued
+                  AND wait_cause IS DISTINCT FROM 'behind_failure') AS is_queued
   FROM bridge_delegations AS d
   LEFT JOIN LATERAL (
       SELECT job_id, state = 'awaiting_input' AND NOT EXISTS (
@@ -92,7 +92,7 @@ SELECT extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost)
                   AND seq < d.seq AND state = 'pending' AND retry_at IS NULL
-                  AND wait_cause IS DISTINCT FROM 'parked' AND kind IS DISTINCT FROM 'request') AS follows_command
+                  AND wait_cause IS DISTINCT FROM 'behind_failure' AND kind IS DISTINCT FROM 'request') AS follows_command
   FROM bridge_delegations AS d LEFT JOIN bridge_delegations AS turn ON turn.job_id = d.steers
  WHERE d.job_id = $1;
 
@@ -117,7 +117,7 @@ RETURNING *;
 UPDATE bridge_delegations
    SET steering = 'declined', steering_task_id = NULL, context_id = NULL, generation = generation + 1,
        a2a_message_id = CASE WHEN steering = 'sent' THEN $3 ELSE a2a_message_id END,
-       wait_cause = CASE WHEN steering = 'sent' AND queued_behind = steers THEN 'parked' ELSE wait_cause END,
+       wait_cause = CASE WHEN steering = 'sent' AND queued_behind = steers THEN 'behind_failure' ELSE wait_cause END,
        lease_owner = NULL, lease_expires_at = NULL
  WHERE job_id = $1 AND generation = $2 AND state = 'pending'
 RETURNING *;

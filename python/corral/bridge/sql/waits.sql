@@ -53,7 +53,7 @@ SELECT notice_id, 'delayed', room, ghost, sender,
            WHEN 'offline' THEN origin = 'message' AND state <> 'awaiting_input'
            WHEN 'earlier' THEN false
            WHEN 'automatic_retry' THEN false
-           WHEN 'parked' THEN false
+           WHEN 'behind_failure' THEN false
            WHEN 'reconnect' THEN false
            ELSE origin = 'message' AND waits_for IS NOT NULL AND coalesce(waited_s, age_s)
                 >= CASE WHEN wait_cause IN ('delivery', 'inbox') THEN $5::float8 ELSE $4::float8 END

@@ -14,7 +14,7 @@ COMMIT;
 -- inside a join it could run again for each row and exceed the limit.
 WITH taken AS MATERIALIZED (
     SELECT job_id, lease_owner FROM bridge_delegations AS head
-     WHERE terminal_at IS NULL AND retry_at IS NULL AND wait_cause IS DISTINCT FROM 'parked'
+     WHERE terminal_at IS NULL AND retry_at IS NULL AND wait_cause IS DISTINCT FROM 'behind_failure'
        AND due_at <= statement_timestamp()
        AND (lease_expires_at IS NULL OR lease_expires_at <= statement_timestamp())
        AND (NOT ghost = ANY ($5::text[]) OR state = 'reply_pending' OR canceled_by IS NOT NULL)

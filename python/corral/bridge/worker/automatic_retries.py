@@ -11,7 +11,7 @@ from corral.bridge.chat import retry_policy
 from corral.bridge.chat.retry_policy import Event, GiveUp
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Origin
-from corral.bridge.ledger import automatic_retries, parked
+from corral.bridge.ledger import automatic_retries, dependents
 from corral.bridge.worker.context import JobRun
 from corral.core.chat.grammar import Kind
 from corral.core.failures import kinds, texts
@@ -118,6 +118,6 @@ async def finish_job(run: JobRun) -> None:
         if job.continue_at:
             await automatic_retries.store(job.job_id, job.continue_at, connection)
         if job.holds_queue:
-            await parked.settle_messages(connection, job.job_id)
+            await dependents.settle_messages(connection, job.job_id)
 
     await run.lease.finish(also=write_sequel)

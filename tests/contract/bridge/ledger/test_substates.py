@@ -111,7 +111,7 @@ async def test_the_bridge_agrees_with_the_table_of_substates(chat, monkeypatch):
     await wait_for_full_agent(chat)
     script_failures(chat.agent)
     await chat.ask("fail limit x", room=DIRECT)
-    delayed = chat.add_message("reply parked", room=DIRECT)
+    delayed = chat.add_message("reply dependent", room=DIRECT)
     delayed["unsigned"]["age"] = 120_000
     await chat.deliver(delayed)
     await wait_through_outage(chat)

@@ -7,7 +7,7 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake.background import queries
-from corral.bridge.ledger import background, conversations, parked
+from corral.bridge.ledger import background, conversations, dependents
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.core.clock import wall_ms
 from corral.core.wire import work
@@ -73,7 +73,7 @@ async def test_queued_messages_follow_the_last_retry_and_do_not_time_out(chat, q
     assert (await list_all_prompts(chat))[2:] == [first, first, PUSH, "reply bob", "/clear"]
 
 
-async def test_a_parked_message_is_shown_and_can_be_edited_or_withdrawn(chat, queue):
+async def test_a_dependent_message_is_shown_and_can_be_edited_or_withdrawn(chat, queue):
     events = await queue("fail limit,ok", "reply a", "reply b", "reply c")
     await chat.write("!status")
     await chat.wait_for_post("Waiting for the retry of an earlier request")
@@ -109,7 +109,7 @@ async def test_without_a_retry_only_others_messages_run_until_it_is_retried(
         await (event(chat, None) if callable(event) else chat.write(event))
     assert (await list_all_prompts(chat))[-1] == "reply bob"
     await chat.wait_for_row(POSTED)
-    [notice] = chat.find_posts(parked.NOT_RUN)
+    [notice] = chat.find_posts(dependents.NOT_RUN)
     assert all(text in notice["content"]["body"] for text in (PUSH, "reply tag"))
     await chat.ask("!retry", **reply(notice["event_id"]))
     assert PUSH not in await list_all_prompts(chat)
@@ -201,9 +201,9 @@ async def test_a_retry_that_comes_while_the_notice_is_posted_goes_first(
     assert (await list_all_prompts(chat))[1:] == ["fail command,ok", PUSH]
 
 
-async def test_an_older_bridge_does_not_run_a_parked_message(chat, queue):
+async def test_an_older_bridge_does_not_run_a_dependent_message(chat, queue):
     _, message = await queue("fail kill,ok", PUSH)
-    claim = WORK["claim"].replace(" AND wait_cause IS DISTINCT FROM 'parked'", "")
+    claim = WORK["claim"].replace(" AND wait_cause IS DISTINCT FROM 'behind_failure'", "")
     claim = claim.replace("$2::interval", "$2::text::interval")
     await chat.wait_for_row(claim, "old", "0", 1, 9, [], [])
     await chat.wait_for_post("rolled back")

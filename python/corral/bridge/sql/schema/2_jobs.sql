@@ -147,10 +147,10 @@ CREATE TABLE bridge_delegations (
     continuations      integer     NOT NULL DEFAULT 0,  -- automatic retries since then
     retry_history      text[]      NOT NULL DEFAULT '{}',  -- their causes: `retry_policy.Event`
 
-    -- Its task, and the messages behind that; see sql/parked.sql
+    -- Its task, and the messages behind that; see sql/dependents.sql
     caused_by          text,  -- of an agent's own turn and its retries: the first job of their task
-    holds_queue        boolean     NOT NULL DEFAULT false,  -- they are parked if it ends unfinished
-    queued_behind      text,  -- the last job behind which it was parked
+    holds_queue        boolean     NOT NULL DEFAULT false,  -- they are deferred if it ends unfinished
+    queued_behind      text,  -- the last job behind which it was deferred
     follows_retry      boolean     NOT NULL DEFAULT false,  -- it ended unsent; that job's retry repeats it
 
     -- An operator's review of an `ambiguous` or `dead` job

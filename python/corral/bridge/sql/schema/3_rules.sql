@@ -26,8 +26,8 @@ BEGIN
     RETURN NEW;
 END $$;
 CREATE TRIGGER bridge_guard_delegation BEFORE UPDATE ON bridge_delegations FOR EACH ROW
-    -- A waiting retry or parked message has no place yet.
-    WHEN (OLD.retry_at IS NULL AND OLD.wait_cause IS DISTINCT FROM 'parked' OR OLD.terminal_at IS NOT NULL)
+    -- A waiting retry or dependent message has no place yet.
+    WHEN (OLD.retry_at IS NULL AND OLD.wait_cause IS DISTINCT FROM 'behind_failure' OR OLD.terminal_at IS NOT NULL)
     EXECUTE FUNCTION bridge_guard_delegation();
 
 CREATE FUNCTION bridge_guard_control() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -56,11 +56,11 @@ END $$;
 
 -- Whether a job waits for an older one of its room. It does not if the older one is held, or is
 -- for another agent that is offline. Late output and the reply to a command that was answered
--- during a turn wait for no turn. A waiting retry and a parked message are not in the queue.
+-- during a turn wait for no turn. A waiting retry and a dependent message are not in the queue.
 CREATE FUNCTION bridge_queues_behind(job bridge_delegations, older bridge_delegations)
 RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT NOT older.held AND older.retry_at IS NULL AND job.retry_at IS NULL
-       AND older.wait_cause IS DISTINCT FROM 'parked' AND job.wait_cause IS DISTINCT FROM 'parked'
+       AND older.wait_cause IS DISTINCT FROM 'behind_failure' AND job.wait_cause IS DISTINCT FROM 'behind_failure'
        AND job.steering IS DISTINCT FROM 'accepted'
        AND (job.origin <> 'late' OR job.after_job IS NOT DISTINCT FROM older.job_id
             OR (older.origin = 'late' AND older.state <> 'awaiting_input'))
@@ -288,35 +288,35 @@ RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN job.state = 'pending' AND job.origin = 'message' AND job.seq > older.seq
        AND NOT (job.only_shows OR older.held) AND job.start_by_ms IS NULL
-       AND job.canceled_by IS NULL AND job.wait_cause IS DISTINCT FROM 'parked'
+       AND job.canceled_by IS NULL AND job.wait_cause IS DISTINCT FROM 'behind_failure'
        AND job.job_id IS DISTINCT FROM older.retried_by AND job.ghost = older.ghost
        AND coalesce(job.context_key, job.room_id) IN (bridge_conversation_key(older), older.moved_to);
 END $$;
 
--- However a job ends unfinished, what was queued before its notice leaves the queue: see sql/parked.sql.
--- What is written with or after a stop is meant to run. A correction in flight is parked if it is declined.
-CREATE FUNCTION bridge_park_messages() RETURNS trigger LANGUAGE plpgsql AS $$
+-- However a job ends unfinished, what was queued before its notice leaves the queue: see sql/dependents.sql.
+-- What is written with or after a stop is meant to run. A correction in flight is deferred if it is declined.
+CREATE FUNCTION bridge_defer_dependents() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     noticed_at timestamptz := (SELECT min(used_at) FROM bridge_links
                                 WHERE event_id = coalesce(NEW.edit_event_id, NEW.primary_event_id));
 BEGIN
     UPDATE bridge_delegations AS d
        SET queued_behind = NEW.job_id,
-           wait_cause = CASE WHEN lease_owner IS NULL THEN 'parked' END,
+           wait_cause = CASE WHEN lease_owner IS NULL THEN 'behind_failure' END,
            waiting_since = CASE WHEN lease_owner IS NULL THEN statement_timestamp() END
      WHERE terminal_at IS NULL AND ghost = NEW.ghost AND bridge_depends_on(d, NEW)
        AND (queued_behind IS NOT NULL
             OR NEW.canceled_by IS NULL AND created_at < coalesce(noticed_at, 'infinity'));
     RETURN NULL;
 END $$;
-CREATE TRIGGER bridge_park_messages AFTER UPDATE OF terminal_at ON bridge_delegations FOR EACH ROW
+CREATE TRIGGER bridge_defer_dependents AFTER UPDATE OF terminal_at ON bridge_delegations FOR EACH ROW
     WHEN (NEW.holds_queue AND OLD.terminal_at IS NULL AND NEW.retry_at IS NULL
-          AND OLD.wait_cause IS DISTINCT FROM 'parked' AND NEW.reason NOT IN ('answered', 'nothing_to_report'))
-    EXECUTE FUNCTION bridge_park_messages();
+          AND OLD.wait_cause IS DISTINCT FROM 'behind_failure' AND NEW.reason NOT IN ('answered', 'nothing_to_report'))
+    EXECUTE FUNCTION bridge_defer_dependents();
 
--- Only an older bridge claims a parked message, and would run it at once. It gets a notice to post.
+-- Only an older bridge claims a dependent message, and would run it at once. It gets a notice to post.
 -- As a command, the message cancels no retry.
-CREATE FUNCTION bridge_refuse_parked() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION bridge_refuse_dependent() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.state := 'reply_pending';
     NEW.intended := 'delivered';
@@ -332,9 +332,9 @@ BEGIN
     NEW.waiting_since := NULL;
     RETURN NEW;
 END $$;
-CREATE TRIGGER bridge_refuse_parked BEFORE UPDATE OF lease_owner ON bridge_delegations
-    FOR EACH ROW WHEN (OLD.wait_cause = 'parked' AND NEW.lease_owner IS NOT NULL)
-    EXECUTE FUNCTION bridge_refuse_parked();
+CREATE TRIGGER bridge_refuse_dependent BEFORE UPDATE OF lease_owner ON bridge_delegations
+    FOR EACH ROW WHEN (OLD.wait_cause = 'behind_failure' AND NEW.lease_owner IS NOT NULL)
+    EXECUTE FUNCTION bridge_refuse_dependent();
 
 -- A failed attempt may have left work. So the stop of a task queues the notice that ends it.
 CREATE FUNCTION bridge_queue_stop(job bridge_delegations, cause text) RETURNS void

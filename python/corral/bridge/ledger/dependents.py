@@ -1,4 +1,4 @@
-"""Decide the fate of messages that were queued behind unfinished work. See sql/parked.sql."""
+"""Decide the fate of messages that were queued behind unfinished work. See sql/dependents.sql."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -11,17 +11,17 @@ from corral.bridge.ledger import kinds, unprompted
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
 
-SQL: Final = load_sql("corral.bridge", "sql/parked.sql")
+SQL: Final = load_sql("corral.bridge", "sql/dependents.sql")
 NOT_RUN: Final = (
     "I did not run your waiting messages, because the request before them has not finished. "
     "A `!retry` of that request runs them after it."
 )
 
 
-async def park_delayed(connection: Connection, ages_s: Mapping[str, float]) -> None:
-    """Park the new jobs that an outage has kept from being queued before a failure's notice."""
+async def defer_delayed(connection: Connection, ages_s: Mapping[str, float]) -> None:
+    """Defer the new jobs that an outage has kept from being queued before a failure's notice."""
     for job_id, age_s in ages_s.items():
-        await connection.execute(SQL["park_delayed"], job_id, age_s)
+        await connection.execute(SQL["defer_delayed"], job_id, age_s)
 
 
 async def has_decided(connection: Connection) -> bool:

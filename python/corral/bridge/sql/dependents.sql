@@ -1,11 +1,11 @@
--- Messages that were queued behind a job that has not finished its work. `bridge_park_messages` takes
+-- Messages that were queued behind a job that has not finished its work. `bridge_defer_dependents` takes
 -- them out of the queue when it ends. They join it again behind the job's retry. If there is none, its
 -- sender's messages end unsent, and a later `!retry` of the job repeats them.
 
--- name: park_delayed
+-- name: defer_delayed
 -- The new job $1 was written $2 seconds ago, which may be before the notice of a job that has ended.
 UPDATE bridge_delegations AS d
-   SET queued_behind = failed.job_id, wait_cause = 'parked', waiting_since = statement_timestamp()
+   SET queued_behind = failed.job_id, wait_cause = 'behind_failure', waiting_since = statement_timestamp()
   FROM bridge_delegations AS failed
  WHERE d.job_id = $1 AND failed.holds_queue AND failed.canceled_by IS NULL AND failed.retry_at IS NULL
    AND failed.retried_by IS NULL AND failed.reason NOT IN ('answered', 'nothing_to_report')
@@ -24,7 +24,7 @@ SELECT d.job_id, d.ghost, d.queued_behind,
   LEFT JOIN bridge_delegations AS failed ON failed.job_id = d.queued_behind
   LEFT JOIN bridge_delegations AS retry ON retry.failed_job = failed.job_id,
        LATERAL (SELECT coalesce(failed.canceled_by, retry.canceled_by) IS NOT NULL AS is_stopped) AS stop
- WHERE d.terminal_at IS NULL AND d.wait_cause = 'parked' AND d.queued_behind = coalesce($1, d.queued_behind)
+ WHERE d.terminal_at IS NULL AND d.wait_cause = 'behind_failure' AND d.queued_behind = coalesce($1, d.queued_behind)
    AND (failed.retried_by IS NOT NULL OR retry.wait_cause IS DISTINCT FROM 'automatic_retry')
  ORDER BY d.seq
    FOR UPDATE OF d;
@@ -37,7 +37,7 @@ UPDATE bridge_delegations
        created_at = CASE WHEN created_at < (SELECT restored_at FROM bridge_storage) THEN created_at
                          ELSE statement_timestamp() END,
        generation = generation + 1
- WHERE job_id = $1 AND wait_cause = 'parked'
+ WHERE job_id = $1 AND wait_cause = 'behind_failure'
 RETURNING pg_notify('bridge_work', '');
 
 -- name: withdraw
@@ -47,7 +47,7 @@ WITH jobs AS (
        SET state = 'denied', reason = 'canceled', withdrawn_by = $2, prompt = NULL,
            follows_retry = $4::text IS NOT NULL, generation = generation + 1,
            terminal_at = statement_timestamp()
-     WHERE job_id = ANY ($1::text[]) AND wait_cause = 'parked'
+     WHERE job_id = ANY ($1::text[]) AND wait_cause = 'behind_failure'
     RETURNING *
 )
 INSERT INTO bridge_room_notices
