@@ -98,6 +98,7 @@ _RULES: Final = (
     ((401,), "", Kind.LOGIN),
     ((402,), "", Kind.CREDIT),
     (_ANY, _NO_CREDIT, Kind.CREDIT),
+    (_ANY, r"usageLimitExceeded.*quota exceeded", Kind.CREDIT),  # Codex has one code for both
     (_LIMITED, _USAGE_LIMIT, Kind.UNDATED_LIMIT),
     (_LIMITED, r"((daily|monthly) (quota|limit)|per.?day)(?!.*try again in)", Kind.QUOTA),
     (_LIMITED, _RATE_LIMIT, Kind.RATE_LIMIT),

@@ -37,6 +37,8 @@ class Failure:
     task: str = ""  # of a turn that the agent started by itself: the `Chat.task` that caused it
 
     def list_known(self) -> dict[str, str | int]:
+        if self is NO_FAILURE:  # as in every successful result
+            return {}
         return {name: value for name in self.__match_args__ if (value := getattr(self, name))}
 
     def split_work(self, work: str) -> tuple[str, str]:

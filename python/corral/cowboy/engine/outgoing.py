@@ -11,7 +11,7 @@ from corral.core.wire import attachments, status_facts, waits
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.decisions import CLOSED
 from corral.core.wire.released_texts import find_reset_ms
-from corral.core.wire.status_facts import FACTS_FIELD, Failure, StatusFacts
+from corral.core.wire.status_facts import FACTS_FIELD, NO_FAILURE, Failure, StatusFacts
 from corral.cowboy.domain import (
     COST_FIELD,
     HEARD_FIELD,
@@ -88,20 +88,20 @@ def routing_fields(turn: Turn) -> list[bytes | str]:
     return strings
 
 
-def _format_content(turn: Turn) -> bytes | str:
+def _format_content(turn: Turn, failure: Failure) -> bytes | str:
     """A notice's first line has no message content, because the bridge keeps it as the cause."""
     heard = turn.reply_fields.get(HEARD_FIELD) if turn.reply_fields else None
     if turn.slot is Slot.REPLY:
         body = turn.body or b""
         return heard + b"\n\n" + body if heard else body
     notice = NOTICES[turn.outcome] if turn.outcome else ""
-    if _has_transcriber_failed(turn):
+    if _has_transcriber_failed(turn, failure):
         notice = NOT_TRANSCRIBED
     if turn.detail and turn.outcome is Outcome.APPROVAL_EXPIRED:
         notice = CLOSED.format(reason=turn.detail)
     elif turn.detail:
         notice += f" ({turn.detail})"
-    is_early = _failed_before_work(turn)
+    is_early = _failed_before_work(turn, failure)
     says_not_run = is_early or turn.outcome in NOT_RUN_OUTCOMES
     if says_not_run and has_earlier_run(turn.starts, turn.started_at_ms):
         notice += f"\n\n{RAN_EARLIER}"
@@ -117,9 +117,11 @@ def _format_content(turn: Turn) -> bytes | str:
 
 def outbox_fields(turn: Turn, *, auto_continue: bool = False) -> list[bytes | str]:
     """Fields and values of a turn's outbox entry."""
+    is_success = turn.slot is Slot.REPLY and turn.outcome is Outcome.COMPLETED
+    failure = NO_FAILURE if is_success else decode_failure(turn.reply_fields)
     strings: list[bytes | str] = [
         "content",
-        _format_content(turn),
+        _format_content(turn, failure),
         "in_reply_to",
         "" if turn.late else turn.entry_text,
         "turn_id",
@@ -138,43 +140,46 @@ def outbox_fields(turn: Turn, *, auto_continue: bool = False) -> list[bytes | st
                 strings += pair
     if turn.wants_reports and turn.outcome is Outcome.CANCELLED:
         strings += (waits.STARTS_FIELD, str(turn.starts))
-        if leftovers := decode_failure(turn.reply_fields).leftovers:
-            strings += (FACTS_FIELD, StatusFacts(Failure(leftovers=leftovers)).encode())
-    elif (turn.wants_reports and turn.slot is not Slot.REPLY) or _is_late_failure(turn):
-        facts = StatusFacts(_describe_failure(turn), auto_continue=auto_continue or None)
-        strings += (FACTS_FIELD, facts.encode())
-    elif auto_continue and turn.wants_reports and turn.outcome is not Outcome.COMPLETED:
-        strings += (FACTS_FIELD, StatusFacts(auto_continue=True).encode())
+    if not is_success and (turn.wants_reports or _is_late_failure(turn)):
+        facts = StatusFacts(_describe_failure(turn, failure))
+        if encoded := _encode_facts(facts, auto_continue=auto_continue):
+            strings += (FACTS_FIELD, encoded)
     return strings
+
+
+def _encode_facts(facts: StatusFacts, *, auto_continue: bool) -> str:
+    return replace(facts, auto_continue=auto_continue or None).encode()
 
 
 def _is_late_failure(turn: Turn) -> bool:
     return turn.late and turn.outcome is Outcome.AGENT_ERROR
 
 
-def _describe_failure(turn: Turn) -> Failure:
+def _describe_failure(turn: Turn, failure: Failure) -> Failure | None:
     """Return a notice's facts. An older runner or program names a reset only in words."""
-    failure = decode_failure(turn.reply_fields)
+    if turn.outcome is Outcome.CANCELLED:
+        return Failure(leftovers=failure.leftovers) if failure.leftovers else None
+    if turn.slot is Slot.REPLY and not _is_late_failure(turn):
+        return None
     work = (turn.reply_fields or {}).get(WORK_FIELD, b"")
     _, actions = failure.split_work(work.decode(errors="replace"))
     ran_earlier = has_earlier_run(turn.starts, turn.started_at_ms)
     return replace(
         failure,
         actions=actions,
-        nothing_ran=_failed_before_work(turn) and not ran_earlier,
+        nothing_ran=_failed_before_work(turn, failure) and not ran_earlier,
         resets_at_ms=failure.resets_at_ms or find_reset_ms(turn.detail or ""),
-        transcriber_failed=_has_transcriber_failed(turn),
+        transcriber_failed=_has_transcriber_failed(turn, failure),
     )
 
 
-def _failed_before_work(turn: Turn) -> bool:
+def _failed_before_work(turn: Turn, failure: Failure) -> bool:
     """Whether the turn's last attempt is known to have done nothing."""
-    return turn.outcome is Outcome.START_FAILED or decode_failure(turn.reply_fields).nothing_ran
+    return turn.outcome is Outcome.START_FAILED or failure.nothing_ran
 
 
-def _has_transcriber_failed(turn: Turn) -> bool:
-    is_unheard = turn.outcome is Outcome.AUDIO_NOT_UNDERSTOOD
-    return is_unheard and decode_failure(turn.reply_fields).transcriber_failed
+def _has_transcriber_failed(turn: Turn, failure: Failure) -> bool:
+    return turn.outcome is Outcome.AUDIO_NOT_UNDERSTOOD and failure.transcriber_failed
 
 
 def _format_work(turn: Turn) -> str:
@@ -368,12 +373,8 @@ class Outgoing:
     ) -> list[bytes | str]:
         """Return a progress entry whose facts say whether the agent's silence means anything."""
         machine = self._engine.machine
-        known = replace(
-            status_facts.decode(facts),
-            reports_progress=machine.reports_progress,
-            auto_continue=machine.auto_continue or None,
-        )
-        facts_text = known.encode()
+        known = replace(status_facts.decode(facts), reports_progress=machine.reports_progress)
+        facts_text = _encode_facts(known, auto_continue=machine.auto_continue)
         return progress_fields(turn, text, activity, withdrawn, facts_text.encode())
 
     def _start_packet(self) -> Packet:

@@ -391,10 +391,9 @@ class Codex(Vendor):
         return {}
 
     def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
-        code = str(data.get("codexErrorInfo") or data.get("reason") or "")
-        if text.startswith(_QUOTA_CODE) or code == "usageLimitExceeded":
-            return "insufficient_quota" if "Quota exceeded" in text else "usageLimitExceeded"
-        return code
+        if text.startswith(_QUOTA_CODE):
+            return "usageLimitExceeded"
+        return str(data.get("codexErrorInfo") or data.get("reason") or "")
 
 
 def _pair_neighbours(locations: list[str], diffs: list[dict[str, Any]]) -> dict[str, str]:
