@@ -1,7 +1,7 @@
 """Run the doctor's slower checks inside the bridge, over the connections that it already has.
 
 Each probe has its own loop, so that a server that hangs delays no other. It runs once in
-`alert_after_s`, and more often while it finds a fault that may pass.
+`alert_after_s`, at least once a minute, and more often while it finds a fault that may pass.
 """
 
 import asyncio
@@ -12,8 +12,7 @@ from functools import partial
 from corral.bridge import periodic
 from corral.bridge.account.doctor import read_accounts
 from corral.bridge.account.service import AccountIntake
-from corral.bridge.alerts import neighbours
-from corral.bridge.alerts.rules import CHECKS_PER_DELAY
+from corral.bridge.alerts import neighbours, rules
 from corral.bridge.diagnosis import checks
 from corral.bridge.diagnosis.ledger_facts import read_facts
 from corral.bridge.ledger.database import Ledger, Target
@@ -51,6 +50,10 @@ class Probes:
     def have_run(self) -> bool:
         return bool(self._results) and None not in self._results.values()
 
+    @property
+    def _interval_s(self) -> float:
+        return min(self.settings.alert_after_s, rules.INTERVAL_MAX_S)
+
     def list_faults(self) -> list[Finding]:
         findings = list(checks.check_intake(self.list_problems()))
         for result in self._results.values():
@@ -73,7 +76,7 @@ class Probes:
         async with asyncio.TaskGroup() as group:
             for probe in probes:
                 action = partial(self._run_probe, probe)
-                group.create_task(periodic.repeat(action, settings.alert_after_s, active=active))
+                group.create_task(periodic.repeat(action, self._interval_s, active=active))
 
     async def _run_probe(self, probe: Probe) -> float | None:
         """Store the probe's faults. Return a shorter delay while one of them may pass."""
@@ -83,7 +86,7 @@ class Probes:
         findings = [finding for finding in findings if is_alerting(finding)]
         self._results[probe] = findings
         if any(find_kind(finding.code).must_last for finding in findings):
-            return self.settings.alert_after_s / CHECKS_PER_DELAY
+            return self._interval_s / rules.CHECKS_PER_DELAY
         return None
 
     async def _check_ledger(self) -> list[Finding]:

@@ -15,9 +15,10 @@ from enum import StrEnum
 from typing import Final
 
 from corral.core.diagnosis.fault_kinds import find_kind, is_alerting
-from corral.core.diagnosis.findings import Finding
+from corral.core.diagnosis.findings import BRIEF_FAULT_S, Finding
 
 CHECKS_PER_DELAY: Final = 4
+INTERVAL_MAX_S: Final = BRIEF_FAULT_S / 3  # a probe and then a check must see such a fault
 BACKOFF_FACTOR: Final = 4
 RELAPSES_MAX: Final = 4  # by default, an end is then announced after about four hours
 REMEMBERED_FOR: Final = timedelta(hours=24)  # a fault that returns within this time is a relapse

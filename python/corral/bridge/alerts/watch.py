@@ -63,9 +63,8 @@ class AlertWatch:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.probes.run(active))
             group.create_task(self._follow_members(active))
-            group.create_task(
-                periodic.repeat(self._check, after_s / CHECKS_PER_DELAY, active=active)
-            )
+            interval_s = min(after_s / CHECKS_PER_DELAY, rules.INTERVAL_MAX_S)
+            group.create_task(periodic.repeat(self._check, interval_s, active=active))
             with contextlib.suppress(TimeoutError):  # a new deployment's chats may not exist yet
                 await asyncio.wait_for(self._queued.wait(), after_s / CHECKS_PER_DELAY)
             await periodic.repeat(self._deliver, after_s, active=active, wake=self._queued)

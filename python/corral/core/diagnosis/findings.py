@@ -7,6 +7,8 @@ from typing import Any, Final
 
 from corral.core.cli import EXIT_UNHEALTHY, Output
 
+BRIEF_FAULT_S: Final = 180.0  # how long a service reports a fault that was only an event
+
 
 class Level(StrEnum):
     """A fault, or a check that could not run, makes a service unhealthy."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from corral.core import logs
 from corral.core.clock import mono_s
-from corral.core.diagnosis.findings import Finding, fault
+from corral.core.diagnosis.findings import BRIEF_FAULT_S, Finding, fault
 from corral.core.text import storable
 from corral.runner.disk.space import MIB, Disk, Space
 from corral.runner.disk.writers import Pause, Period, Work, find_fillers
@@ -23,8 +23,9 @@ INTERVAL_MAX_S: Final = 1.0
 LOSS_SHARE: Final = 0.25
 LOSS_MIN_BYTES: Final = 2 * MIB
 CANCEL_DELAY_S: Final = 0.05  # so that a paused agent finds the cancel before it goes on
-FAULT_S: Final = 180.0  # long enough for the alerts to see it
-REASON: Final = "its work was filling the disk; ask it to delete what is not needed"
+REASON: Final = (
+    "its work was filling the disk; before you retry, ask it to delete what is not needed"
+)
 
 _log = logs.get("cowboy.runner")
 
@@ -110,7 +111,7 @@ class DiskWatch:
         text = storable(f"work that was filling the disk of {self._folder} was stopped")
         hint = "its sender was told; have the agent delete what is not needed, or add space"
         self._faults = [fault("disk use", "disk_filler_stopped", text, hint)]
-        self._faults_until_s = mono_s() + FAULT_S
+        self._faults_until_s = mono_s() + BRIEF_FAULT_S
 
 
 def _has_lost_much(before: Space, after: Space) -> bool:

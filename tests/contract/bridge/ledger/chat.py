@@ -99,7 +99,8 @@ class InProcessBridge:
         given |= {"homeserver_url": self.url, "database": self._target.dsn}
         given |= {"listen_port": free_port(), "webhook_port": free_port()}
         checked = await asyncio.to_thread(BridgeSettings, **given)
-        hurried = checked.model_copy(update={"alert_after_s": 0.1})  # below the setting's minimum
+        after_s = settings.get("alert_after_s", 0.1)  # below the setting's minimum
+        hurried = checked.model_copy(update={"alert_after_s": after_s})
         self.bridge = await asyncio.to_thread(service.Bridge, hurried)
         self._stop = asyncio.Event()
         self._serving = asyncio.create_task(self.bridge._serve(self._stop))

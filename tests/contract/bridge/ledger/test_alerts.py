@@ -7,11 +7,12 @@ from itertools import cycle
 import pytest
 from aiohttp import web
 
-from corral.bridge.alerts import operator_room, outages
+from corral.bridge.alerts import operator_room, outages, probes, rules
 from corral.bridge.diagnosis.faults import SQL, check_health
 from corral.bridge.doctor.status import read_status
 from corral.bridge.intake import room_notices
 from corral.bridge.webhooks import server as webhook_server
+from corral.core.diagnosis.findings import fault
 from corral.overview.lines import format_status
 from tests.contract.bridge.ledger.chat import DIRECT, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB
@@ -41,6 +42,16 @@ async def test_the_operator_is_told_in_private_when_a_fault_begins_and_ends(chat
     await chat.wait_for_post("Resolved: disk", DIRECT)
     assert len(chat.find_posts("disk", DIRECT)) == 2
     await chat.wait_for(lambda: chat.server.count_requests("/heartbeat"), "a heartbeat")
+
+
+@pytest.mark.suite("ci")
+async def test_a_long_time_between_alerts_does_not_slow_the_checks(chat, monkeypatch):
+    results = iter([[]] * 3)
+    faults = [fault("disk use", "disk_filler_stopped", "work was stopped", "add space")]
+    monkeypatch.setattr(probes, "_check_secret_files", lambda _: next(results, faults))
+    monkeypatch.setattr(rules, "INTERVAL_MAX_S", 0.05)
+    await chat.start(operator=DIRECT, alert_after_s=3600)
+    await chat.wait_for_row("SELECT true FROM bridge_alerts WHERE code = 'disk_filler_stopped'")
 
 
 async def test_an_unknown_outcome_and_a_spent_budget_are_faults(chat):
