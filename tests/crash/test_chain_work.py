@@ -12,11 +12,12 @@ from corral.bridge import crashpoints
 from corral.bridge.intake.background import texts
 from corral.bridge.intake.retries import GO_ON
 from corral.local.servers.redis import write_private
-from corral.local.servers.wait import until_true
+from corral.local.servers.wait import until_async, until_true
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY, SOURCE
 from corral.runner.runs.work_run import STOPPED
+from tests.contract.bridge.ledger.test_tasks import POSTED
 from tests.crash.test_chain_acp import GHOST, Room
 from tests.crash.test_chain_continuations import make_due, query
 from tests.crash.test_chain_steering import StubChain
@@ -150,6 +151,28 @@ async def test_a_stop_is_reported_once_after_a_kill_of_the_bridge(chain, chat):
     assert not is_alive(pid)
     await chain.start(BRIDGE)
     await chat.final("Ended: the command `serve`.")
+
+
+@pytest.mark.parametrize(
+    "point", [crashpoints.INTAKE, crashpoints.WORK_STOPPED, crashpoints.ROOM_NOTICE_SENT]
+)
+async def test_a_tasks_stop_survives_a_kill_of_the_bridge(chain, chat, point):
+    server = await chat.serve("serve")
+    pid_file = chain.base / uuid.uuid4().hex
+    await chat.ask(run_call("tests", f"{SLEEP} >{pid_file}") + "\nerror 529 overloaded")
+    await chat.sees("I will keep trying")
+    await chat.command("!status")
+    await until_async(lambda: query(chain, POSTED), PATIENCE_S, "the earlier notices")
+    tests = pid_file.read_text().strip()
+    assert is_alive(tests)
+    await chain.arm(BRIDGE, f"{point}:1")
+    await chat.ask("!stop")
+    await chain.killed(BRIDGE)
+    await chain.start(BRIDGE)
+    await chat.sees("Canceled by")
+    assert (is_alive(server), is_alive(tests)) == (True, False)
+    assert "retry" not in await chat.command("!status")
+    assert len(chat.posts("Ended: the command `tests`.")) == len(chat.posts("Canceled by")) == 1
 
 
 async def test_a_stop_at_a_background_question_denies_it_and_the_next_ends_the_work(chain, chat):

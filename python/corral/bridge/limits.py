@@ -269,13 +269,20 @@ class Policy:
         if verdict is None:
             refusal = None if has_access else self._check_access(mention, now_s)
             verdict = refusal or self._take_tokens(mention, now_s)
-            self._verdicts[key] = verdict
-            if len(self._verdicts) > self.keys_max:
-                self._verdicts.popitem(last=False)
+            self._store_verdict(key, verdict)
         if verdict == UNLISTED_SENDER:
             return Ignored(mention.event_id, UNLISTED_SENDER, mention.position)
         # Callers compare by identity: the mention itself means that it is allowed.
         return Refusal(mention, verdict) if verdict else mention
+
+    def mark_admitted(self, event_id: str, ghost: str, sender: str) -> None:
+        """Keep a message from counting against the rates again, as it would after a restart."""
+        self._store_verdict((event_id, ghost, sender), "")
+
+    def _store_verdict(self, key: tuple[str, str, str], verdict: str) -> None:
+        self._verdicts[key] = verdict
+        if len(self._verdicts) > self.keys_max:
+            self._verdicts.popitem(last=False)
 
     def _check_access(self, mention: Mention, now_s: float) -> str | None:
         """Return the verdict for a sender without access, or None if they have access."""

@@ -6,7 +6,7 @@ prepared call may have arrived, and an unrecorded reply may be in the room.
 
 from typing import Final
 
-from corral.bridge.ledger.explanations import describe_next_step, describe_retry
+from corral.bridge.ledger.explanations import describe_next_step, describe_retry, is_behind_failure
 from corral.overview.hops import AS_SAID, Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 
@@ -23,6 +23,9 @@ def find_gap(records: Records, last: Hop) -> tuple[str | None, str]:
     if job is not None and (retry := describe_retry(job)):
         fact, advice = retry
         return (fact if job.get("waiting_retry") else None), advice
+    if job is not None and is_behind_failure(job):
+        advice = f"do not send it again; see corral trace {job['queued_behind']}"
+        return "it waits for the retry of an earlier request", advice
     if job is not None and job.get("terminal_at"):
         reason = job.get("reason")
         code = job.get("error_code")

@@ -110,7 +110,7 @@ def _explain_exhaustion(history: Sequence[str], age: timedelta) -> str | None:
     if _count_since_progress(history) <= allowed:
         return None
     if cause == Event.OUTAGE:
-        return "the model was unavailable five times in a row"
+        return "five attempts in a row have failed"
     return "I reached the limit three times without progress"
 
 

@@ -314,6 +314,8 @@ async def repeat_jobs(
                 break
             request = joined
     for job in await batch.store.read_unsent([job_ids[0], *request.retry_with]):
+        for event_id in job["events"]:
+            batch.policy.mark_admitted(event_id, job["ghost"], command.sender)
         message = await repeat_job(batch, command, job, asked_ms)
         if isinstance(message, Mention):
             request.unsent += (message,)

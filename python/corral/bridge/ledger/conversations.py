@@ -257,7 +257,9 @@ async def _name_jobs(connection: Connection, notice: RoomNotice) -> None:
 async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
     """Change the job's message. If that is not possible, plan the edit's fallback notice."""
     request = edit.mention
-    job_id = ids.job(request.event_id, request.ghost)
+    message = (request.event_id, request.ghost)
+    repeat_id = await connection.fetchval(dependents.SQL["find_repeat"], *message)
+    job_id = repeat_id or ids.job(*message)
     await connection.execute(_INTAKE["lock_job"], job_id)
     is_applied = await connection.fetchval(
         _INTAKE["edit"],

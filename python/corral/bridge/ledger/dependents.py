@@ -1,4 +1,4 @@
-"""Decide the fate of messages that were queued behind unfinished work. See sql/dependents.sql."""
+"""Requeue or end the messages that were queued behind unfinished work. See sql/dependents.sql."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -12,6 +12,7 @@ from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
 
 SQL: Final = load_sql("corral.bridge", "sql/dependents.sql")
+_MARK_WITHDRAWN: Final = load_sql("corral.bridge", "sql/conversations.sql")["mark_withdrawn"]
 NOT_RUN: Final = (
     "I did not run your waiting messages, because the request before them has not finished. "
     "A `!retry` of that request runs them after it."
@@ -48,6 +49,7 @@ async def _withdraw_messages(connection: Connection, rows: Sequence[Any]) -> Non
     text = NOT_RUN if first["may_follow"] else None
     job_ids = [row["job_id"] for row in rows]
     await connection.execute(SQL["withdraw"], job_ids, notice_id, kind, text)
+    await connection.execute(_MARK_WITHDRAWN, notice_id, job_ids)
 
 
 async def repeat_messages(connection: Connection, retry_id: str, unsent: Sequence[Mention]) -> None:

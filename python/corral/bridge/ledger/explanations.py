@@ -28,7 +28,9 @@ def explain_job(row: Row) -> list[str]:
         lines.append(f"Its turn also has the later messages {', '.join(row['merged'])}.")
     if row["waits_for"]:
         lines.append(f"It waits for the older job {row['waits_for']} of its room.")
-    if row.get("failed_job"):
+    if row.get("queued_behind"):
+        lines.append(f"It was queued behind job {row['queued_behind']}, which did not finish.")
+    elif row.get("failed_job"):
         lines.append(f"It is the automatic retry of job {row['failed_job']}.")
     lines += _describe_call(row)
     lines += _describe_answers(row)
@@ -50,6 +52,10 @@ def describe_retry(row: Row) -> tuple[str, str] | None:
     if job_id := row.get("retried_by"):
         return "the request was retried", f"do not send it again; see corral trace {job_id}"
     return None
+
+
+def is_behind_failure(row: Row) -> bool:
+    return row.get("wait_cause") == wait_causes.Cause.BEHIND_FAILURE
 
 
 def describe_next_step(row: Row) -> str | None:
@@ -126,7 +132,7 @@ def _describe_open_job(row: Row) -> list[str]:
         lines.append(f"Worker {row['lease_owner']} {_describe_lease(row)}.")
     elif row["due_in_s"] > 0:
         lines.append(f"It is due again in {row['due_in_s']:.0f} s.")
-    elif not row.get("waiting_retry"):
+    elif not (row.get("waiting_retry") or is_behind_failure(row)):
         lines.append("It is due and waits for a worker.")
     if row["error_code"]:
         lines.append(f"Last error: {row['error_code']}, {row['failures']} failures in a row.")

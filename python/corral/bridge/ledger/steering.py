@@ -7,7 +7,7 @@ from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.domain import RETRYABLE
 from corral.bridge.incoming import Mention, NoticeKind, RoomNotice
-from corral.bridge.ledger import kinds
+from corral.bridge.ledger import dependents, kinds, unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import Job
 from corral.core.chat.commands import COMMANDS, TAKEBACK
@@ -125,11 +125,14 @@ class SteeringStore:
         if outcome is Steering.UNKNOWN and not is_command:
             text = await self._add_retry_offer(text, job.steers)
         async with self._ledger.connection() as connection, connection.transaction():
+            if job.queued_behind:
+                await unprompted.lock_intake(connection)
             if outcome is Steering.DECLINED:
-                kind = None if is_command else NoticeKind.STEERING
                 row = await connection.fetchrow(
                     SQL["decline"], job.job_id, job.generation, ids.message(job.message_id)
                 )
+                is_canceled = row is not None and row["canceled_by"]
+                kind = None if is_command or is_canceled else NoticeKind.STEERING
             else:
                 kind = NoticeKind.COMMAND_REPLY if is_command else NoticeKind.NOW
                 row = await connection.fetchrow(
@@ -138,6 +141,8 @@ class SteeringStore:
             if row and kind:
                 notice_id = ids.room_notice(kind, f"{job.job_id} {job.generation}", job.ghost)
                 await connection.execute(SQL["add_notice"], job.job_id, notice_id, kind, text)
+            if job.queued_behind:
+                await dependents.settle_messages(connection, job.queued_behind)
 
     async def warn_of_loss(self, turn: Job) -> None:
         """Reply to each correction of an unfinished turn. Agents drop those they have not read."""

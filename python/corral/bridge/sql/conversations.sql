@@ -30,7 +30,8 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
              WHERE c.job_id = d.job_id AND c.kind = 'question'
                AND c.input_generation = d.input_generation),
            choices, job_id, input_generation, origin = 'late' AND input_generation = 0 AND continue_at IS NULL,
-           retry_at IS NOT NULL OR wait_cause IS NOT DISTINCT FROM 'behind_failure',
+           retry_at IS NOT NULL OR wait_cause IS NOT DISTINCT FROM 'behind_failure'
+               OR (steering = 'sent' AND queued_behind = steers) IS TRUE,
            CASE WHEN failed_job IS NOT NULL OR state <> 'pending' THEN bridge_job_events(d) ELSE '{}' END
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])

@@ -1,6 +1,6 @@
--- Messages that were queued behind a job that has not finished its work. `bridge_defer_dependents` takes
--- them out of the queue when it ends. They join it again behind the job's retry. If there is none, its
--- sender's messages end unsent, and a later `!retry` of the job repeats them.
+-- Dependent messages were queued behind a job that has not finished its work. `bridge_defer_dependents`
+-- takes them out of the queue when it ends. They join it again behind the job's retry. If there is none,
+-- its sender's messages end unsent, and a later `!retry` of the job repeats them.
 
 -- name: defer_delayed
 -- The new job $1 was written $2 seconds ago, which may be before the notice of a job that has ended.
@@ -15,17 +15,23 @@ UPDATE bridge_delegations AS d
 -- name: list_decided
 -- Lock the messages whose wait is over: those behind the job $1, or else all.
 -- An aside returns to the queue, where it is withheld. A stop withdraws no chat command.
+-- A correction in flight may yet join them, so they wait for its outcome.
 SELECT d.job_id, d.ghost, d.queued_behind,
-       failed.retried_by IS NOT NULL OR d.sender IS DISTINCT FROM failed.sender
+       failed.retried_by IS NOT NULL AND claimant.canceled_by IS NULL OR d.sender IS DISTINCT FROM failed.sender
            OR d.aside_to IS NOT DISTINCT FROM d.queued_behind OR is_stopped AND d.is_command AS may_run,
        (NOT is_stopped AND coalesce(failed.retryable, failed.reason = ANY ($2::text[]))
         AND (d.created_at < (SELECT restored_at FROM bridge_storage)) IS NOT TRUE) IS TRUE AS may_follow
   FROM bridge_delegations AS d
   LEFT JOIN bridge_delegations AS failed ON failed.job_id = d.queued_behind
-  LEFT JOIN bridge_delegations AS retry ON retry.failed_job = failed.job_id,
-       LATERAL (SELECT coalesce(failed.canceled_by, retry.canceled_by) IS NOT NULL AS is_stopped) AS stop
+  LEFT JOIN bridge_delegations AS retry ON retry.failed_job = failed.job_id
+  LEFT JOIN bridge_delegations AS claimant ON claimant.job_id = failed.retried_by,
+       LATERAL (SELECT coalesce(failed.canceled_by, retry.canceled_by, claimant.canceled_by) IS NOT NULL
+                       AS is_stopped) AS stop
  WHERE d.terminal_at IS NULL AND d.wait_cause = 'behind_failure' AND d.queued_behind = coalesce($1, d.queued_behind)
    AND (failed.retried_by IS NOT NULL OR retry.wait_cause IS DISTINCT FROM 'automatic_retry')
+   AND NOT EXISTS (SELECT FROM bridge_delegations
+                    WHERE terminal_at IS NULL AND steering = 'sent'
+                      AND steers = d.queued_behind AND queued_behind = steers)
  ORDER BY d.seq
    FOR UPDATE OF d;
 
@@ -44,7 +50,7 @@ RETURNING pg_notify('bridge_work', '');
 -- End the jobs $1, with the notice $2 of kind $3 and text $4. Only with that text do they follow a `!retry`.
 WITH jobs AS (
     UPDATE bridge_delegations
-       SET state = 'denied', reason = 'canceled', withdrawn_by = $2, prompt = NULL,
+       SET state = 'denied', reason = 'canceled', prompt = NULL,
            follows_retry = $4::text IS NOT NULL, generation = generation + 1,
            terminal_at = statement_timestamp()
      WHERE job_id = ANY ($1::text[]) AND wait_cause = 'behind_failure'
@@ -58,9 +64,19 @@ SELECT $2, $3, coalesce(moved_to, room_id), ghost, sender, CASE WHEN moved_to IS
 ON CONFLICT DO NOTHING;
 
 -- name: list_unsent
--- The ended jobs that follow a retry of the jobs $1.
+-- The ended jobs that follow a retry of the jobs $1, and those that may have ended before it is admitted.
 SELECT job_id FROM bridge_delegations
- WHERE queued_behind = ANY ($1::text[]) AND follows_retry AND retried_by IS NULL;
+ WHERE queued_behind = ANY ($1::text[]) AND follows_retry AND retried_by IS NULL
+UNION ALL
+SELECT d.job_id FROM bridge_delegations AS failing, bridge_delegations AS d
+ WHERE failing.job_id = ANY ($1::text[]) AND failing.holds_queue AND failing.terminal_at IS NULL
+   AND d.terminal_at IS NULL AND bridge_depends_on(d, failing);
+
+-- name: find_repeat
+-- The open job that repeats only the message $1 to agent $2.
+SELECT job_id FROM bridge_delegations
+ WHERE event_id = $1 AND ghost = $2 AND terminal_at IS NULL
+   AND queued_behind IS NOT NULL AND retry_events = ARRAY[event_id];
 
 -- name: repeat
 -- Queue the job $2, with message id $3, to repeat such a job ($1) behind the retry $4.

@@ -37,7 +37,8 @@ SELECT later.* FROM bridge_delegations AS head
 
 -- name: corrections
 SELECT * FROM bridge_delegations
- WHERE steers = $1 AND state = 'pending' AND steering IN ('wanted', 'sent') ORDER BY seq;
+ WHERE steers = $1 AND state = 'pending' AND steering IN ('wanted', 'sent')
+   AND wait_cause IS DISTINCT FROM 'behind_failure' ORDER BY seq;
 
 -- name: steerable
 UPDATE bridge_delegations SET generation = generation + 1, steerable = true

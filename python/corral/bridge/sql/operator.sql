@@ -38,7 +38,9 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        d.a2a_message_id, d.attempts, d.never_left, d.prepared_at, d.deadline_at, d.context_id,
        d.task_id, d.task_known_at, d.polls, d.input_generation, d.input_deadline_at,
        d.reply_pending_at, d.placeholder, d.primary_event_id, d.edit_event_id, d.part_event_ids,
-       d.notice_pending, d.notice_event_id, d.resolved_at, d.resolved_note, d.resolved_by,
+       coalesce(d.notice_pending, CASE WHEN shared.done_at IS NULL THEN shared.kind END) AS notice_pending,
+       coalesce(d.notice_event_id, shared.event_id) AS notice_event_id,
+       d.queued_behind, d.resolved_at, d.resolved_note, d.resolved_by,
        ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
               ORDER BY seq) AS merged,
        d.origin, d.origin_name, d.canceled_by, d.faults, d.cause, d.held, t.txn_id, t.epoch,
@@ -57,6 +59,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
          LIMIT 1) AS waits_for
   FROM bridge_delegations AS d
   LEFT JOIN bridge_appservice_transactions AS t ON t.id = d.transaction_id
+  LEFT JOIN bridge_room_notices AS shared ON shared.notice_id = d.withdrawn_by
   LEFT JOIN bridge_delegations AS waiting
     ON waiting.terminal_at IS NULL AND waiting.retry_at IS NOT NULL
    AND d.job_id IN (waiting.job_id, waiting.failed_job)

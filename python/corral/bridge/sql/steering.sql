@@ -92,7 +92,8 @@ SELECT extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND (room_id, ghost) = (d.room_id, d.ghost)
                   AND seq < d.seq AND state = 'pending' AND retry_at IS NULL
-                  AND wait_cause IS DISTINCT FROM 'behind_failure' AND kind IS DISTINCT FROM 'request') AS follows_command
+                  AND wait_cause IS DISTINCT FROM 'behind_failure'
+                  AND kind IS DISTINCT FROM 'request') AS follows_command
   FROM bridge_delegations AS d LEFT JOIN bridge_delegations AS turn ON turn.job_id = d.steers
  WHERE d.job_id = $1;
 
@@ -105,6 +106,7 @@ UPDATE bridge_delegations AS d
   FROM bridge_delegations AS turn
  WHERE d.job_id = $1 AND d.generation = $2 AND d.state = 'pending' AND d.steering = 'wanted'
    AND d.lease_owner IS NULL AND turn.job_id = d.steers AND turn.lease_owner IS NOT NULL
+   AND d.wait_cause IS DISTINCT FROM 'behind_failure'
 RETURNING d.*;
 
 -- name: task_known
@@ -117,7 +119,8 @@ RETURNING *;
 UPDATE bridge_delegations
    SET steering = 'declined', steering_task_id = NULL, context_id = NULL, generation = generation + 1,
        a2a_message_id = CASE WHEN steering = 'sent' THEN $3 ELSE a2a_message_id END,
-       wait_cause = CASE WHEN steering = 'sent' AND queued_behind = steers THEN 'behind_failure' ELSE wait_cause END,
+       wait_cause = CASE WHEN steering = 'sent' AND queued_behind = steers AND canceled_by IS NULL
+                         THEN 'behind_failure' ELSE wait_cause END,
        lease_owner = NULL, lease_expires_at = NULL
  WHERE job_id = $1 AND generation = $2 AND state = 'pending'
 RETURNING *;

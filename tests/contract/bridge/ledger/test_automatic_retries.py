@@ -186,7 +186,7 @@ async def test_an_outage_is_tried_four_more_times(chat):
         assert round((await chat.ledger.fetchval(left)).total_seconds() / 60) == minutes
         await make_due(chat)
     _, last = list_posts(chat)
-    assert "unavailable five times" in last
+    assert "five attempts in a row" in last
     assert await count_faults(chat) == (1, 1)
 
 

@@ -7,8 +7,9 @@ import pytest
 
 from corral.bridge import ports
 from corral.bridge.intake.background import queries
-from corral.bridge.ledger import background, conversations, dependents
+from corral.bridge.ledger import admin, background, conversations, dependents, explanations
 from corral.bridge.ledger.worker_lock import SQL as WORK
+from corral.bridge.worker import steering
 from corral.core.clock import wall_ms
 from corral.core.wire import work
 from corral.core.wire.status_facts import Failure
@@ -36,6 +37,7 @@ __all__ = ["gateway", "may_respond"]
 pytestmark = pytest.mark.suite("ci")
 POSTED = "SELECT count(*) = count(done_at) FROM bridge_room_notices"
 PUSH = "reply push"
+FORK = "reply use the fork"
 
 
 @pytest.fixture
@@ -76,12 +78,127 @@ async def test_queued_messages_follow_the_last_retry_and_do_not_time_out(chat, q
 async def test_a_dependent_message_is_shown_and_can_be_edited_or_withdrawn(chat, queue):
     events = await queue("fail limit,ok", "reply a", "reply b", "reply c")
     await chat.write("!status")
-    await chat.wait_for_post("Waiting for the retry of an earlier request")
+    status = (await chat.wait_for_post("waiting for an automatic retry"))["content"]["body"]
+    assert status.count("Waiting for the retry of an earlier request") == 3
     await chat.write("!cancel", **reply(events[1]))
     await chat.react(events[2], CROSS)
     await chat.write("* push", **edit(events[3], f"@scout {PUSH}"))
     await chat.write("!retry")
     assert await list_all_prompts(chat) == ["fail limit,ok", "fail limit,ok", PUSH]
+
+
+async def explain(chat, event_id):
+    latest = "SELECT job_id FROM bridge_delegations WHERE event_id = $1 ORDER BY seq DESC"
+    job = await admin.read_job(chat.ledger, await chat.ledger.fetchval(latest, event_id))
+    return " ".join(explanations.explain_job(job))
+
+
+async def test_the_operator_learns_why_a_message_waits_or_did_not_run(chat, queue):
+    request, message = await queue("fail limit,ok", PUSH)
+    failed_id = await admin.find_job(chat.ledger, request)
+    assert "waits for a worker" not in await explain(chat, message)
+    assert failed_id in await explain(chat, message)
+    await oversleep(chat, None)
+    notice = await chat.wait_for_post(dependents.NOT_RUN)
+    await chat.wait_for_row(POSTED)
+    assert f"posted as {notice['event_id']}" in await explain(chat, message)
+    await chat.ask("!retry")
+    assert "automatic" not in await explain(chat, message)
+
+
+async def test_a_message_that_follows_a_manual_retry_can_be_edited(chat, queue):
+    _, message = await queue("fail command,limit,ok", "reply old")
+    await chat.ask("!retry")
+    await chat.write("* push", **edit(message, f"@scout {PUSH}"))
+    await make_due(chat)
+    assert (await list_all_prompts(chat))[3:] == [PUSH]
+
+
+@pytest.fixture
+def correct(chat, monkeypatch):
+    """Return a function that lets a request fail while `!now` is in flight and `PUSH` is queued."""
+    monkeypatch.setattr(steering, "POLL_S", 0.02)
+    monkeypatch.setattr(steering, "LAST_POLLS_MAX", 10_000)
+    chat.agent.card_answer = replace(chat.agent.card_answer, steering=True)
+    send_message = chat.agent.send
+    views = []
+    results = []
+
+    async def send(submission):
+        response = await send_message(submission)
+        if len(chat.prompts) > 2:
+            return response
+        views.append(ports.TaskView(str(len(views)), "c", ports.TaskState.WORKING, ""))
+        results.append(response)
+        return ports.Task(views[-1])
+
+    async def get(_agent, task_id, **_):
+        return ports.Task(views[int(task_id)])
+
+    def end_correction(state):
+        views[1] = replace(views[1], state=state)
+
+    async def fail_request(first):
+        await chat.start(room_rate_per_min=0)
+        request = await chat.write(first, room=DIRECT)
+        await chat.wait_for(lambda: views, "the first attempt")
+        correction = await chat.write(f"!now {FORK}", room=DIRECT)
+        await chat.write(PUSH, room=DIRECT)
+        await chat.wait_for(lambda: views[1:], "the correction")
+        views[0] = replace(results[0].view, task_id="0")
+        await chat.outcome(request)
+        return correction, end_correction
+
+    chat.agent.send = send
+    chat.agent.get = get
+    return fail_request
+
+
+@pytest.mark.parametrize("state", [ports.TaskState.REJECTED, ports.TaskState.COMPLETED])
+async def test_a_correction_in_flight_joins_or_follows_the_retry(chat, correct, state):
+    _, end_correction = await correct("fail kill,ok")
+    await chat.ledger.execute(DUE)
+    end_correction(state)
+    later = "\n\n".join((await list_all_prompts(chat))[2:])
+    assert later.split("\n\n") == ["fail kill,ok", FORK, PUSH]
+
+
+@pytest.mark.parametrize("is_retried", [False, pytest.param(True, marks=quick)])
+async def test_a_declined_correction_keeps_its_place_and_shares_the_notice(
+    chat, correct, is_retried
+):
+    first = "fail limit,command,ok" if is_retried else "fail command,ok"
+    _, end_correction = await correct(first)
+    if is_retried:
+        await chat.write("!retry", room=DIRECT)
+    end_correction(ports.TaskState.REJECTED)
+    await chat.wait_for_row(IDLE)
+    await chat.write("!retry", room=DIRECT)
+    assert (await list_all_prompts(chat))[-3:] == [first, FORK, PUSH]
+    await chat.wait_for_row(POSTED)
+    assert len(chat.find_posts(dependents.NOT_RUN, DIRECT)) == 1
+    assert bool(chat.find_posts("It is queued", DIRECT)) == is_retried
+
+
+@pytest.mark.parametrize("texts", [pytest.param(["!stop"], marks=quick), ["!retry", "!stop"]])
+async def test_a_stop_means_the_retry_and_not_only_the_correction_in_flight(chat, correct, texts):
+    _, end_correction = await correct("fail kill,ok")
+    for text in texts:
+        await chat.write(text, room=DIRECT)
+    assert await chat.ledger.fetchval(WAITING) == 0
+    end_correction(ports.TaskState.REJECTED)
+    assert (await list_all_prompts(chat))[2:] == []
+
+
+async def test_a_correction_that_is_withdrawn_in_flight_does_not_follow_a_retry(chat, correct):
+    correction, end_correction = await correct("fail command,ok")
+    await chat.write("!cancel", room=DIRECT, **reply(correction))
+    end_correction(ports.TaskState.REJECTED)
+    await chat.wait_for_row(IDLE)
+    notice = await chat.wait_for_post(dependents.NOT_RUN, DIRECT)
+    await chat.wait_for_row(POSTED)
+    await chat.write("!retry", room=DIRECT, **reply(notice["event_id"]))
+    assert (await list_all_prompts(chat))[2:] == ["fail command,ok", PUSH]
 
 
 async def test_the_wait_blocks_no_other_agent(chat, queue):
@@ -115,6 +232,13 @@ async def test_without_a_retry_only_others_messages_run_until_it_is_retried(
     assert PUSH not in await list_all_prompts(chat)
     await chat.write("!retry")
     assert (await list_all_prompts(chat))[-4:] == [first, first, PUSH, "reply tag"]
+
+
+async def test_a_rate_limit_drops_none_of_them_from_a_retry(chat, queue):
+    await queue("fail command,ok", PUSH, "reply tag")
+    await chat.start(sender_rate_per_min=0.01, sender_burst=2)
+    await chat.write("!retry")
+    assert (await list_all_prompts(chat))[1:] == ["fail command,ok", PUSH, "reply tag"]
 
 
 async def test_they_follow_a_timed_retry(chat, queue):
@@ -184,10 +308,21 @@ async def test_a_message_that_an_outage_has_delayed_waits_too(chat, queue):
     assert (await list_all_prompts(chat))[1:] == ["fail kill,ok", PUSH]
 
 
+@pytest.mark.parametrize("ends_meanwhile", [False, True])
 async def test_a_retry_that_comes_while_the_notice_is_posted_goes_first(
-    chat, may_respond, monkeypatch
+    chat, may_respond, monkeypatch, ends_meanwhile
 ):
     may_finish = asyncio.Event()
+    read_unsent = conversations.Conversations.read_unsent
+
+    async def read_and_finish(*arguments):
+        unsent = await read_unsent(*arguments)
+        may_finish.set()
+        await chat.wait_for_row(IDLE)
+        return unsent
+
+    if ends_meanwhile:
+        monkeypatch.setattr(conversations.Conversations, "read_unsent", read_and_finish)
     monkeypatch.setattr(
         "corral.bridge.worker.own_turns.enforce_limits", lambda _: may_finish.wait()
     )

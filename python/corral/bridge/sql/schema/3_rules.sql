@@ -257,14 +257,25 @@ CREATE FUNCTION bridge_job_events(job bridge_delegations) RETURNS text[] LANGUAG
                    job.event_id || CASE WHEN job.failed_job IS NOT NULL THEN job.retry_events END))
 $$;
 
--- Only an older bridge claims a waiting retry, and would run it at once. It gets a notice to post.
-CREATE FUNCTION bridge_refuse_waiting_retry() RETURNS trigger LANGUAGE plpgsql AS $$
+-- Only an older bridge claims a waiting retry or a dependent message, and would run it at once.
+-- It gets a notice to post. As a command, the job cancels no retry.
+CREATE FUNCTION bridge_refuse_waiting() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
+    IF OLD.retry_at IS NOT NULL THEN
+        NEW.intended := 'denied';
+        NEW.reason := 'task_rejected';
+        NEW.result := 'I will not continue your request, because Corral was rolled back. '
+                      'To repeat it anyway, reply to its notice with `!retry`.';
+    ELSE
+        NEW.intended := 'delivered';
+        NEW.reason := 'run_failed';
+        NEW.result := 'I did not run this message, because Corral was rolled back '
+                      'before the request ahead of it had finished.';
+        NEW.nothing_ran := true;
+        NEW.retryable := true;
+        NEW.only_shows := true;
+    END IF;
     NEW.state := 'reply_pending';
-    NEW.intended := 'denied';
-    NEW.reason := 'task_rejected';
-    NEW.result := 'I will not continue your request, because Corral was rolled back. '
-                  'To repeat it anyway, reply to its notice with `!retry`.';
     NEW.reply_pending_at := statement_timestamp();
     NEW.is_command := true;
     NEW.retry_at := NULL;
@@ -272,9 +283,9 @@ BEGIN
     NEW.waiting_since := NULL;
     RETURN NEW;
 END $$;
-CREATE TRIGGER bridge_refuse_waiting_retry BEFORE UPDATE OF lease_owner ON bridge_delegations
-    FOR EACH ROW WHEN (OLD.retry_at IS NOT NULL AND NEW.lease_owner IS NOT NULL)
-    EXECUTE FUNCTION bridge_refuse_waiting_retry();
+CREATE TRIGGER bridge_refuse_waiting BEFORE UPDATE OF lease_owner ON bridge_delegations FOR EACH ROW
+    WHEN ((OLD.retry_at IS NOT NULL OR OLD.wait_cause = 'behind_failure') AND NEW.lease_owner IS NOT NULL)
+    EXECUTE FUNCTION bridge_refuse_waiting();
 
 -- The name of a job's task: the first job of the request that began it. A task is a request with its
 -- retries, and the turns that its background work causes.
@@ -313,28 +324,6 @@ CREATE TRIGGER bridge_defer_dependents AFTER UPDATE OF terminal_at ON bridge_del
     WHEN (NEW.holds_queue AND OLD.terminal_at IS NULL AND NEW.retry_at IS NULL
           AND OLD.wait_cause IS DISTINCT FROM 'behind_failure' AND NEW.reason NOT IN ('answered', 'nothing_to_report'))
     EXECUTE FUNCTION bridge_defer_dependents();
-
--- Only an older bridge claims a dependent message, and would run it at once. It gets a notice to post.
--- As a command, the message cancels no retry.
-CREATE FUNCTION bridge_refuse_dependent() RETURNS trigger LANGUAGE plpgsql AS $$
-BEGIN
-    NEW.state := 'reply_pending';
-    NEW.intended := 'delivered';
-    NEW.reason := 'run_failed';
-    NEW.result := 'I did not run this message, because Corral was rolled back '
-                  'before the request ahead of it had finished.';
-    NEW.reply_pending_at := statement_timestamp();
-    NEW.nothing_ran := true;
-    NEW.retryable := true;
-    NEW.is_command := true;
-    NEW.only_shows := true;
-    NEW.wait_cause := NULL;
-    NEW.waiting_since := NULL;
-    RETURN NEW;
-END $$;
-CREATE TRIGGER bridge_refuse_dependent BEFORE UPDATE OF lease_owner ON bridge_delegations
-    FOR EACH ROW WHEN (OLD.wait_cause = 'behind_failure' AND NEW.lease_owner IS NOT NULL)
-    EXECUTE FUNCTION bridge_refuse_dependent();
 
 -- A failed attempt may have left work. So the stop of a task queues the notice that ends it.
 CREATE FUNCTION bridge_queue_stop(job bridge_delegations, cause text) RETURNS void
