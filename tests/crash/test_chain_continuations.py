@@ -13,7 +13,6 @@ from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY
 from tests.contract.bridge.ledger.test_automatic_retries import DUE, WAITING
-from tests.contract.bridge.ledger.test_tasks import POSTED
 from tests.crash.test_chain_acp import room
 from tests.crash.test_chain_steering import StubChain
 from tests.harness.bridge.homeserver import ready_to_start
@@ -111,21 +110,6 @@ async def test_the_operator_sees_the_wait_and_cannot_double_it_unwarned(chain, r
     await chain.run(*trace["next"].split()[-3:])
     await room.sees("Canceled by the operator")
     await chain.run(*resubmit, "--not-retried")
-
-
-async def test_the_trace_of_a_message_behind_a_failure_names_its_wait_and_its_notice(chain, room):
-    gate = await chain.start_work(room, "error 529 overloaded")
-    queued = await room.ask("push it")
-    await until_async(lambda: chain.jobs(queued), PATIENCE_S, "the queued message")
-    gate.touch()
-    await until_async(lambda: query(chain, WAITING), PATIENCE_S, "the waiting retry")
-    trace = await chain.trace(queued)
-    assert "the retry of an earlier request" in trace["gap"]
-    assert "an automatic retry is due" in (await chain.trace(trace["next"].split()[-1]))["gap"]
-    await room.ask("!stop")
-    await room.sees("I withdrew")
-    await until_async(lambda: query(chain, POSTED), PATIENCE_S, "the notice's record")
-    assert (await chain.trace(queued))["gap"] is None
 
 
 async def test_an_agent_that_always_crashes_stops_after_two_continuations(chain, room):

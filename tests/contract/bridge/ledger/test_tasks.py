@@ -1,6 +1,7 @@
 """A task keeps the messages behind it in order, has one retry at a time, and stays stopped."""
 
 import asyncio
+import json
 from dataclasses import replace
 
 import pytest
@@ -14,6 +15,8 @@ from corral.core.clock import wall_ms
 from corral.core.wire import work
 from corral.core.wire.status_facts import Failure
 from corral.core.wire.work import Action, Entry, Fate, WorkKind
+from corral.overview.chain import build_chain
+from corral.overview.tracing import Records
 from tests.contract.bridge.ledger.chat import DIRECT, edit
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.test_automatic_retries import (
@@ -87,23 +90,27 @@ async def test_a_dependent_message_is_shown_and_can_be_edited_or_withdrawn(chat,
     assert await list_all_prompts(chat) == ["fail limit,ok", "fail limit,ok", PUSH]
 
 
-async def explain(chat, event_id):
+async def trace(chat, event_id):
     latest = "SELECT job_id FROM bridge_delegations WHERE event_id = $1 ORDER BY seq DESC"
     job = await admin.read_job(chat.ledger, await chat.ledger.fetchval(latest, event_id))
-    return " ".join(explanations.explain_job(job))
+    printed = json.loads(json.dumps(job, default=str))
+    return build_chain(Records(job=printed, job_lines=tuple(explanations.explain_job(job))))
 
 
 async def test_the_operator_learns_why_a_message_waits_or_did_not_run(chat, queue):
     request, message = await queue("fail limit,ok", PUSH)
     failed_id = await admin.find_job(chat.ledger, request)
-    assert "waits for a worker" not in await explain(chat, message)
-    assert failed_id in await explain(chat, message)
+    waiting = await trace(chat, message)
+    assert waiting.gap == "it waits for the retry of an earlier request"
+    assert waiting.todo.endswith(f"corral trace {failed_id}")
+    assert "waits for a worker" not in str(waiting)
     await oversleep(chat, None)
     notice = await chat.wait_for_post(dependents.NOT_RUN)
     await chat.wait_for_row(POSTED)
-    assert f"posted as {notice['event_id']}" in await explain(chat, message)
+    ended = await trace(chat, message)
+    assert (ended.gap, ended.hops[-1].id) == (None, notice["event_id"])
     await chat.ask("!retry")
-    assert "automatic" not in await explain(chat, message)
+    assert "automatic" not in str(await trace(chat, message))
 
 
 async def test_a_message_that_follows_a_manual_retry_can_be_edited(chat, queue):
