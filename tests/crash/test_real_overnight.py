@@ -76,6 +76,9 @@ def prepare_machine(lab, server):
 def give_rights(lab, shell, base):
     public = shell.run("sandbox", f"--dir={base}", "--ssh-key").stdout
     write(lab.home / ".ssh/authorized_keys", public)
+    assert (
+        "All passed" in shell.run("sandbox", f"--dir={base}", "--project=shop", "--", "ls").stdout
+    )
     # Claude's review is a part of Anthropic's API, which the scripted model lacks.
     rule = json.dumps({"permissions": {"allow": ["Bash(./step:*)"]}})
     script = f"mkdir -p ~/.claude; echo '{rule}' >~/.claude/settings.json"

@@ -20,8 +20,11 @@ from corral.runner.sandbox.confinement import SandboxPlan
 OFFERS_MAX: Final = 30
 
 
-def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]) -> None:
-    """Raises `ConfigError`, `OSError` and `KeyboardInterrupt`."""
+def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]) -> bool:
+    """Return whether the user allowed a host, and did not press Ctrl-C at a later one.
+
+    Raises `ConfigError`, `OSError` and `KeyboardInterrupt`.
+    """
     offered = []
     for host in refused[:OFFERS_MAX]:
         if objection := find_objection(host, network):
@@ -32,23 +35,26 @@ def offer_hosts(plan: SandboxPlan, network: NetworkPlan, refused: Sequence[Host]
     if len(refused) > OFFERS_MAX:
         _note(f"refused {len(refused) - OFFERS_MAX} more hosts")
     if not offered:
-        return
+        return False
     if not terminal.has_terminal():
         _note("to allow a host, repeat this in a terminal, or start with --add --allow-host")
-        return
+        return False
 
     terminal.discard_input()  # the command may have made the terminal type an answer
     name = network.records.name
     chosen = []
+    is_interrupted = False
     for entry in offered:
         try:
             if terminal.ask_yes_or_no(f"Always let {name} reach {entry}? [y/N] "):
                 chosen.append(entry)
         except KeyboardInterrupt:  # the earlier answers count
+            is_interrupted = True
             break
     if chosen:
-        _save_hosts(plan, network, chosen)
+        _save_hosts(plan.home.with_suffix(".json"), chosen)
         _note("your next command can reach them; the agent can after its restart")
+    return bool(chosen) and not is_interrupted
 
 
 def find_objection(host: Host, network: NetworkPlan) -> str:
@@ -73,11 +79,13 @@ def _is_own(address: str) -> bool:
     return False
 
 
-def _save_hosts(plan: SandboxPlan, network: NetworkPlan, hosts: Sequence[str]) -> None:
-    deployment: Path = network.records.parents[1]
-    add_allowed_hosts(deployment, network.records.name, hosts)
-    widened = replace(plan, network=replace(network, hosts=(*network.hosts, *hosts)))
-    write_private(network.records.with_suffix(".json"), widened.format_json())
+def _save_hosts(stored: Path, hosts: Sequence[str]) -> None:
+    """Add the hosts to the settings, and to the `stored` plan of the last start."""
+    add_allowed_hosts(stored.parents[1], stored.stem, hosts)
+    plan = SandboxPlan.parse_json(stored.read_bytes())
+    if network := plan.network:
+        widened = replace(plan, network=replace(network, hosts=(*network.hosts, *hosts)))
+        write_private(stored, widened.format_json())
 
 
 def _note(text: str) -> None:

@@ -19,6 +19,7 @@ from corral.local.config import sandboxes
 from corral.local.host_offers import offer_hosts
 from corral.local.lookup import find_deployment
 from corral.local.servers.redis import write_private
+from corral.local.stack import lifecycle
 from corral.local.stack.location import PEOPLE_SUFFIX
 from corral.local.stack.own_agent import INHERITED
 from corral.runner.network.plan import LOGIN_SUFFIX, REFUSALS_SUFFIX, Egress
@@ -50,6 +51,19 @@ def read_plan(directory: Path, agent: str | None) -> SandboxPlan:
         command = f"{hints.program()} up --dir {shlex.quote(str(directory))}"
         raise UsageError(f"{directory} was restored or moved", hint=f"start it once: {command}")
     return plan
+
+
+def _prepare_if_new(directory: Path) -> None:
+    """Give a deployment that was never started its sandboxes, as the first start would."""
+    has_state = any((directory / name).exists() for name in ("env", "state", "agents"))
+    if has_state or lifecycle.running(directory):
+        return
+    from corral.local.rehearsal import read_configuration
+
+    configuration = read_configuration(directory)
+    if any(agent.sandbox for agent in configuration.description.agents.values()):
+        with lifecycle.locked(directory):
+            configuration.store(save=False)
 
 
 def build_login_command(plan: SandboxPlan) -> list[str]:
@@ -125,6 +139,7 @@ def main(argv: Sequence[str]) -> int:
     add = parser.add_argument
     add("--dir", type=Path, help="default: the deployment of this directory, or the service")
     add("--agent", metavar="NAME", help="default: the only one with a sandbox")
+    add("--project", metavar="NAME", help="rehearse COMMAND, a commit and a push in a new clone")
     add("--login", action="store_true", help="log a preset's agent in with a subscription")
     add(
         "--ssh-key",
@@ -136,16 +151,27 @@ def main(argv: Sequence[str]) -> int:
     try:
         given = parser.parse_args(argv)
         actions = [given.login, given.ssh_key is not None, bool(given.command)]
+        if given.project is not None and not given.command:
+            parser.error("--project needs a command, such as: -- make test")
         if actions.count(True) != 1:
             parser.error("expected either --login, --ssh-key or -- COMMAND")
     except SystemExit as error:
         return 64 if error.code else 0
     try:
-        plan = read_plan(find_deployment(given.dir), given.agent)
+        directory = find_deployment(given.dir)
+        if given.project or not sandboxes.list_stored(directory):
+            _prepare_if_new(directory)
+        plan = read_plan(directory, given.agent)
+        if given.project is not None:
+            from corral.local.rehearsal import rehearse_project
+
+            return rehearse_project(directory, plan, given.project, given.command)
         if given.ssh_key is not None:
             command = push_access.build_key_command(plan, given.ssh_key)
             execute_inside(plan, command, shares_key=True)
         execute_inside(plan, given.command or build_login_command(plan), logs_in=given.login)
+    except KeyboardInterrupt:
+        return INTERRUPTED
     except (CorralError, OSError) as error:
         print(f"sandbox: {str(error).removeprefix('sandbox: ')}", file=sys.stderr)
         return getattr(error, "exit_code", 74)

@@ -69,7 +69,7 @@ def install(argv: Sequence[str]) -> int:
     configuration: Configuration = given.configuration
     state = _read_state() if installed else {}
     if _is_called_by_service(state):
-        _adopt_variables(given.dir, [*KEPT, *proxies.VARIABLES])  # an agent has its own
+        adopt_variables(given.dir, [*KEPT, *proxies.VARIABLES])  # an agent has its own
     if given.only_adds:
         _keep_saved_values(given)
     variables = _collect_variables(configuration)
@@ -121,11 +121,11 @@ def restart(*, now: bool = False) -> int:
     if not os.access(directory / VARIABLES_FILE, os.F_OK):
         raise UsageError(f"{directory / VARIABLES_FILE} is missing", hint=hint)
     state = _read_state()
-    _adopt_variables(directory, proxies.VARIABLES)  # a sandbox's plan depends on them
+    adopt_variables(directory, proxies.VARIABLES)  # a sandbox's plan depends on them
     argv = ["--dir", str(directory)]
     given = up_options.parse(argv, check_agents=False, command_name="service restart")
     configuration: Configuration = given.configuration
-    _adopt_variables(directory, [*KEPT, *configuration.variable_names])
+    adopt_variables(directory, [*KEPT, *configuration.variable_names])
     configuration.check_agents()
     passwords = account_up.ask_passwords(configuration.description, directory)
     with nullcontext() if _has_process(state) else lifecycle.locked(directory):
@@ -216,7 +216,7 @@ def _is_called_by_service(state: Mapping[str, str]) -> bool:
     return any(Path(line.split(":", 2)[2]).is_relative_to(group) for line in lines)
 
 
-def _adopt_variables(directory: Path, dropped: Sequence[str]) -> None:
+def adopt_variables(directory: Path, dropped: Sequence[str]) -> None:
     """Give this process the service's saved variables, in place of its own `dropped` ones."""
     saved = unit_file.read_variables(directory)
     for name in dropped:

@@ -1,5 +1,6 @@
 """Read process status from /proc, and watch or signal a process through a pidfd."""
 
+import contextlib
 import functools
 import os
 import signal
@@ -101,3 +102,16 @@ def _syscall(*arguments: int) -> int:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
     return result
+
+
+def list_listeners() -> list[tuple[int, int]]:
+    """Return the port and the inode of each listening TCP socket."""
+    listeners = []
+    for name in ("tcp", "tcp6"):
+        with contextlib.suppress(FileNotFoundError):  # no IPv6
+            for line in Path("/proc/net", name).read_text(encoding="ascii").splitlines():
+                fields = line.split()
+                if fields[3] == "0A":  # TCP_LISTEN
+                    port = fields[1].rpartition(":")[2]
+                    listeners.append((int(port, 16), int(fields[9])))
+    return listeners

@@ -39,6 +39,7 @@ TRANSIENT: Final = (
     FAILURE_FILE,
     "lost+found",
     f"{location.HOMES_FOLDER}/*{temporary.SUFFIX}",
+    f"{temporary.REHEARSAL_PREFIX}*",
 )
 TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")
 

@@ -5,11 +5,8 @@ import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from corral.core.system import procfs
-
-_LISTENING: Final = "0A"  # TCP_LISTEN in /proc/net/tcp
 
 
 def is_taken(host: str, port: int) -> bool:
@@ -35,7 +32,7 @@ def is_taken(host: str, port: int) -> bool:
 
 def is_listening(pid: int, port: int) -> bool | None:
     """Whether the process, or another one of its session, listens. None if it is exiting."""
-    sockets = set(_list_listening_sockets(port))
+    sockets = {f"socket:[{inode}]" for number, inode in procfs.list_listeners() if number == port}
     try:
         if sockets & _list_open_files(pid):
             return True
@@ -49,18 +46,6 @@ def is_listening(pid: int, port: int) -> bool | None:
             if sockets & _list_open_files(member):
                 return True
     return False if _has_program(pid) else None
-
-
-def _list_listening_sockets(port: int) -> Iterator[str]:
-    for name in ("tcp", "tcp6"):
-        with suppress(FileNotFoundError):  # no IPv6
-            for line in Path("/proc/net", name).read_text(encoding="ascii").splitlines():
-                fields = line.split()
-                address = fields[1]
-                state = fields[3]
-                if state == _LISTENING and address.endswith(f":{port:04X}"):
-                    inode = fields[9]
-                    yield f"socket:[{inode}]"
 
 
 def _list_open_files(pid: int) -> set[str]:

@@ -19,7 +19,6 @@ from corral.runner.acp.script_run import ScriptRun
 from corral.runner.acp.start_queue import StartQueue
 from corral.runner.acp.work.program import Program
 from corral.runner.acp.workplace import Workplace
-from corral.runner.projects import environment_script
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.replies.outcome import FOLDER_MISSING, AgentError, End
@@ -254,7 +253,6 @@ class Connection:
         grant = workplace.prepare_grant(self._launcher.sandbox)
         if self._launcher.sandbox is not None:
             self._sandbox_files = self._launcher.sandbox.identify_files()
-        timeout_s = min(environment_script.TIMEOUT_S, plan.turn_timeout_s / 2)
-        wrapper = environment_script.build_wrapper(workplace.script, "chat", timeout_s)
+        wrapper = workplace.build_wrapper(plan)
         with workplace.share_new_files():
             return self._launcher.launch(record, plan.command, environment, cwd, grant, wrapper)

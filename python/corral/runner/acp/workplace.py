@@ -11,8 +11,7 @@ from corral.runner.acp.questions import unanswered
 from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress
-from corral.runner.projects import rights
-from corral.runner.projects.environment_script import locate_script
+from corral.runner.projects import environment_script, rights
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.manifests import Manifest, read_manifest
 from corral.runner.projects.projects import (
@@ -88,7 +87,7 @@ class Workplace:
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
         self._project = plan.projects.get(self.location.project)
-        self.script = locate_script(self._project)
+        self.script = environment_script.locate_script(self._project)
         channels = Path(os.path.realpath(channel.directory.parent))
         root = Path(os.path.realpath(self.directory))
         self.is_private = bool(self.location.branch) or self.directory == channel.directory
@@ -125,6 +124,11 @@ class Workplace:
 
     def list_variables(self) -> dict[bytes, bytes]:
         return {b"CORRAL_CHANNEL_DIR": bytes(self.channel.directory), b"PWD": bytes(self.directory)}
+
+    def build_wrapper(self, plan: AcpPlan) -> list[str]:
+        """Return the words that source the project's script before the agent."""
+        timeout_s = min(environment_script.TIMEOUT_S, plan.turn_timeout_s / 2)
+        return environment_script.build_wrapper(self.script, "chat", timeout_s)
 
     def share_new_files(self) -> contextlib.AbstractContextManager[None]:
         return rights.share_new_files(self._project)

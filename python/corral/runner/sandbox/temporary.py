@@ -17,6 +17,7 @@ from corral.core.system import procfs
 from corral.runner.sandbox.layout import TEMPORARY_PATHS
 
 SUFFIX: Final = ".tmp"  # of the folder beside the agent's home that has them all
+REHEARSAL_PREFIX: Final = ".try-"  # and a pid: the folder with a rehearsal's clone
 REMOVALS_PER_STEP: Final = 64
 
 
@@ -39,7 +40,7 @@ class TemporaryFolder:
         return words
 
     def remove(self) -> None:
-        _remove_tree(self._path)
+        remove_tree(self._path)
 
     async def remove_gradually(self) -> None:
         """A build's files can take seconds to remove, and the runner has no threads."""
@@ -68,7 +69,7 @@ def remove_abandoned(root: Path) -> None:
         for path in list(root.iterdir()):
             pid = path.name.partition(".")[0]
             if pid.isdecimal() and path.stem != _name_owner(int(pid)):
-                _remove_tree(path)
+                remove_tree(path)
 
 
 def _name_owner(pid: int) -> str:
@@ -76,7 +77,7 @@ def _name_owner(pid: int) -> str:
     return f"{pid}.{stat.start_ticks}" if stat and stat.alive else ""
 
 
-def _remove_tree(top: Path) -> None:
+def remove_tree(top: Path) -> None:
     for _ in _remove_entries(top):
         pass
 

@@ -26,6 +26,7 @@ class AgentProcess:
         self.exited = asyncio.Event()
         self.stderr_tail = b""
         self.stderr_bytes = 0
+        self.on_stderr: Callable[[bytes], None] = lambda _: None
         self._reader = asyncio.StreamReader(limit=2 * MESSAGE_MAX_BYTES)  # `stdout` acts first
         self.stdout = _Stdout(self._reader, self._containment.kill)
         self._store = store
@@ -97,6 +98,7 @@ class AgentProcess:
             data = os.read(self._child.stderr, 64 * 1024)
             self.stderr_bytes += len(data)
             self.stderr_tail = (self.stderr_tail + data)[-TAIL_MAX_BYTES:]
+            self.on_stderr(data)
             if not data:
                 self._loop.remove_reader(self._child.stderr)
 

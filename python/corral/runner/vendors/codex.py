@@ -109,6 +109,7 @@ class Codex(Vendor):
     agent_names = ("codex-acp",)
     provider = "openai"
     program = "codex-acp"
+    has_own_sandbox = True
     login_arguments = ("cli", "login", "--device-auth")
     login_step = "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user"
     shared_commands = (SharedCommand("/logout"),)

@@ -275,6 +275,8 @@ class Vendor:
         """Check the model of a session in which no sender has chosen one."""
         return None
 
+    has_own_sandbox = False  # for its commands, which needs user namespaces inside ours
+
     # In a sandbox with a closed network.
 
     provider = ""  # of its login, in providers.json

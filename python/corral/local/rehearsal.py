@@ -1,0 +1,216 @@
+"""`corral sandbox --project`: rehearse with a deployment's saved settings, and name each fix."""
+
+import asyncio
+import contextlib
+import io
+import json
+import shlex
+import signal
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from corral.core.errors import UsageError
+from corral.core.http import proxies
+from corral.core.text import printable
+from corral.cowboy.config import SourcesFile, load_sources, parse_sources
+from corral.cowboy.runner_plans import build_plans
+from corral.local import hints, service, unit_file, up_options
+from corral.local.config.file import Configuration
+from corral.local.desk.screen_filter import ScreenFilter
+from corral.local.host_offers import offer_hosts
+from corral.local.servers import config_files
+from corral.local.stack import topology
+from corral.local.stack.agent_host import AGENT_NAME
+from corral.local.stack.own_agent import OwnAgent
+from corral.runner.environment import Inheritance
+from corral.runner.network.hosts import Host
+from corral.runner.protocol.plan import AcpPlan
+from corral.runner.rehearsal.checks import Report, run_checks
+from corral.runner.rehearsal.results import Need, Remedy
+from corral.runner.rehearsal.stage import Setup
+from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from corral.runner.vendors.providers import find_key_provider
+
+_LISTS: Final = {
+    Remedy.HOST: ("allowed_hosts", "--allow-host"),
+    Remedy.READABLE: ("sandbox_readable", "--sandbox-readable"),
+    Remedy.WRITABLE: ("sandbox_writable", "--sandbox-writable"),
+}
+
+
+def rehearse_project(
+    directory: Path, stored: SandboxPlan, project: str, command: Sequence[str]
+) -> int:
+    """`stored` is the plan of the last start. Raises `CorralError` and `OSError`."""
+    offered: set[Host] = set()
+    while True:
+        configuration = read_configuration(directory)
+        setup = _build_setup(configuration, stored, project, command)
+        _note(f"rehearsing {project} in a throwaway clone")
+        try:
+            report = asyncio.run(_run_until_signal(setup))
+        except asyncio.CancelledError:
+            raise KeyboardInterrupt from None
+        new = [host for host in dict.fromkeys(report.refused) if host not in offered]
+        offered.update(new)
+        network = setup.sandbox.network
+        if not (network and offer_hosts(setup.sandbox, network, new)):
+            return _print_report(report, configuration, setup)
+
+
+def read_configuration(directory: Path) -> Configuration:
+    """Return what the next start would run. This process takes on a service's variables."""
+    if directory == unit_file.find_service():
+        service.adopt_variables(directory, proxies.VARIABLES)
+    with contextlib.redirect_stderr(io.StringIO()):  # a start's notes
+        given = up_options.parse([f"--dir={directory}"], check_agents=False)
+    configuration: Configuration = given.configuration
+    return configuration
+
+
+def _build_setup(
+    configuration: Configuration, stored: SandboxPlan, project: str, command: Sequence[str]
+) -> Setup:
+    name = stored.home.name
+    agent = configuration.description.agents.get(name)
+    if agent is None or not agent.sandbox or agent.isolate != bool(stored.network):
+        problem = f"{configuration.file.path} gives {name} another sandbox than its last start did"
+        raise UsageError(problem, hint="restart it, and add --save to any flags")
+    sandbox = agent.plan_sandbox()
+    if sandbox.network and stored.network:  # this shell may lack the key that closes them
+        closed = (*sandbox.network.closed, *stored.network.closed)
+        sandbox = replace(sandbox, network=replace(sandbox.network, closed=closed))
+    side = configuration.directory
+    if configuration.description.bridge is not None:
+        side /= "agents"
+    plans = build_plans(_read_sources(name, agent, side), _read_variables(agent, stored))
+    plan = plans.get(topology.CHAT_SOURCE)
+    if not isinstance(plan, AcpPlan) or project not in plan.projects:
+        names = ", ".join(agent.runner.get("projects", ())) or "none"
+        hint = f"its projects in {configuration.file.path}: {names}"
+        raise UsageError(f"{name} has no project {project!r}", hint=hint)
+    if plan.projects[project]["checkout"] == "shared":
+        hint = f"run this in {plan.projects[project]['path']}, without --project"
+        raise UsageError(f"{project} is shared, so it has no clones to rehearse in", hint=hint)
+    return Setup(
+        agent=name,
+        source=topology.CHAT_SOURCE,
+        plan=plan,
+        sandbox=sandbox,
+        channels=side / "state" / name / "channels",
+        scratch=configuration.directory,
+        project=project,
+        command=command,
+    )
+
+
+def _read_sources(name: str, agent: OwnAgent, side: Path) -> SourcesFile:
+    path = side / "config" / name / "sources.json"
+    if config_files.edited(path):
+        _note(f"your edited {path} has the project's settings")
+        return load_sources(path, agent=name)
+    sources = topology.render({name: topology.OWN_SOURCES})["agents"][name]["sources_json"]
+    agent.configure(sources)
+    return parse_sources(json.dumps(sources))
+
+
+def _read_variables(agent: OwnAgent, stored: SandboxPlan) -> dict[str, str]:
+    """The agent has the PATH of its start, whatever this shell has."""
+    given = agent.select_variables()
+    if path := stored.variables.get("PATH"):
+        given["PATH"] = path
+    for name in agent.env:
+        if name not in given and not find_key_provider(name):
+            _note(f"warning: the agent gets {name}, which this shell lacks")
+    inheritance = Inheritance(
+        given=given,
+        env_files=[Path(file) for file in agent.env_files],
+        required=[name for name in agent.env if name in given],
+        sandbox=Sandbox(agent.plan_sandbox()),
+    )
+    inheritance.reload()
+    return inheritance.variables
+
+
+async def _run_until_signal(setup: Setup) -> Report:
+    screen = ScreenFilter()
+
+    def show(data: bytes) -> None:
+        with contextlib.suppress(OSError):
+            sys.stderr.buffer.write(screen.feed(data))
+            sys.stderr.buffer.flush()
+
+    def cancel() -> None:
+        if not task.cancelling():  # a second Ctrl-C must not interrupt the removal
+            task.cancel()
+
+    task = asyncio.create_task(run_checks(setup, show))
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN or number != signal.SIGHUP:  # as by nohup
+            asyncio.get_running_loop().add_signal_handler(number, cancel)
+    return await task
+
+
+def _print_report(report: Report, configuration: Configuration, setup: Setup) -> int:
+    """Return the exit status."""
+    lines = [""]
+    shown: set[Need] = set()
+    for result in report.results:
+        lines.append(f"{'passed' if result.has_passed else 'FAILED'}  {result.check}")
+        for need in dict.fromkeys(result.needs):
+            lines.append(f"        {need.text}")
+            if need.remedy and need not in shown:
+                shown.add(need)
+                lines.append(
+                    f"          {_word_remedy(need.remedy, need.value, configuration, setup)}"
+                )
+        if not (result.needs or result.has_passed):
+            lines.append("        Its output is above.")
+    lines.append("")
+    has_passed = all(result.has_passed for result in report.results)
+    if not has_passed:
+        path = configuration.file.path
+        lines.append(f"Fix these and repeat. Settings go under [agents.{setup.agent}] in {path}.")
+    elif configuration.directory == unit_file.find_service():
+        lines.append(
+            f"All passed. To apply new settings or hosts, run: {hints.program()} service restart"
+        )
+    else:
+        lines.append(
+            "All passed. Changed settings and new hosts apply from the agent's next start."
+        )
+    print("\n".join(map(printable, lines)))
+    return 0 if has_passed else 1
+
+
+def _word_remedy(remedy: Remedy, value: str, configuration: Configuration, setup: Setup) -> str:
+    place = f"--dir {shlex.quote(str(configuration.directory))}"
+    start = f"start the agent anew: {hints.program()} up {place} --save --add"
+    if configuration.directory == unit_file.find_service():
+        start = f"run: {hints.program()} service install --add"
+    names = list(configuration.description.agents)
+    flagged = AGENT_NAME if AGENT_NAME in names else names[0]
+    text = json.dumps(value, ensure_ascii=False)
+    project = f"projects.{setup.project}"
+    if remedy in _LISTS:
+        setting, flag = _LISTS[remedy]
+        if setup.agent != flagged:
+            return f"Add {text} to {setting}."
+        return f"Add {text} to {setting}, or {start} {flag} {shlex.quote(value)}"
+    if remedy is Remedy.TOOLS:
+        if setup.agent != flagged:
+            return "Add its installation to sandbox_readable, and restart with it on the PATH."
+        return f"In a shell that has it on the PATH, {start} --sandbox-tools"
+    if remedy is Remedy.SSH_KEY:
+        command = f"{hints.program()} sandbox {place} --agent {setup.agent}"
+        return f"Run: {command} --ssh-key {shlex.quote(value)}"
+    if remedy is Remedy.SCRIPT:
+        return f"Add to {project}: environment_script = {text}"
+    return f"If the agent may read it, add to {project}: copy_ignored = [{text}]"
+
+
+def _note(text: str) -> None:
+    print(f"sandbox: {printable(text)}", file=sys.stderr, flush=True)

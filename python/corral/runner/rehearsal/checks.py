@@ -1,0 +1,93 @@
+"""The list of a rehearsal's checks, and the loop that runs them."""
+
+import shlex
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+
+from corral.runner.network.hosts import Host, parse_entries
+from corral.runner.rehearsal import git_checks
+from corral.runner.rehearsal.causes import find_causes
+from corral.runner.rehearsal.results import Need, Remedy, Result
+from corral.runner.rehearsal.stage import Setup, Stage, open_stage
+from corral.runner.replies.outcome import AgentError
+from corral.runner.vendors.registry import find_command_vendor
+
+HOSTS_MAX: Final = 10  # for each check
+# Bubblewrap is the sandbox's first process, so this finds it wherever it is installed.
+_NEST: Final = """bwrap=$(command -v bwrap || echo /proc/1/exe)
+"$bwrap" --unshare-user --unshare-net --ro-bind / / /bin/sh -c :"""
+
+Check = Callable[[Stage], Awaitable[Result | None]]  # None if it does not apply
+
+
+class Report(NamedTuple):
+    results: list[Result]
+    refused: list[Host]
+
+
+async def check_script(stage: Stage) -> Result | None:
+    name = "environment script"
+    if stage.script_problem:
+        need = Need(f"{stage.workplace.script} {stage.script_problem}.")
+        return Result(name, False, [need, *await find_causes(stage, stage.shell.output)])
+    return Result(name, True) if stage.workplace.script else None
+
+
+async def check_nesting(stage: Stage) -> Result | None:
+    vendor = find_command_vendor(stage.setup.plan.command)
+    if not vendor.has_own_sandbox:
+        return None
+    name = f"{vendor.keyword.capitalize()}'s own sandbox"
+    status, _ = await stage.shell.run(_NEST)
+    if status:
+        text = (
+            "This system forbids a sandbox inside another, so the agent's ordinary commands fail. "
+            "Do not run it as root, and allow nested user namespaces: docs/how-to/sandbox.md#ubuntu"
+        )
+        return Result(name, False, [Need(text)])
+    return Result(name, True)
+
+
+async def check_command(stage: Stage) -> Result:
+    name = shlex.join(stage.setup.command)
+    status, output = await stage.shell.run('exec "$@"', *stage.setup.command)
+    if status:
+        return Result(f"{name} (exit status {status})", False, await find_causes(stage, output))
+    return Result(name, True)
+
+
+CHECKS: Final[Sequence[Check]] = (
+    check_script,  # first, while the output and the refusals are its own
+    check_nesting,
+    check_command,
+    git_checks.check_identity,
+    git_checks.check_commit,
+    git_checks.check_push,
+    git_checks.check_lfs,
+)
+
+
+async def run_checks(setup: Setup, show: Callable[[bytes], None]) -> Report:
+    """Run all checks in a new clone, also after a failure. Raises `CorralError` and `OSError`."""
+    report = Report([], [])
+    try:
+        async with open_stage(setup, show) as stage:
+            report.results.append(Result("clone", True, [Need(stage.description)]))
+            for check in CHECKS:
+                if result := await check(stage):
+                    refused = stage.take_refusals()
+                    hosts = [_explain_refusal(setup, host) for host in refused[:HOSTS_MAX]]
+                    report.results.append(result._replace(needs=[*result.needs, *hosts]))
+                    report.refused.extend(refused)
+    except AgentError as error:
+        report.results.append(Result("clone", False, [Need(error.diagnosis.strip())]))
+    except ConnectionError:
+        report.results.append(Result("sandbox", False, [Need("It ended before the last check.")]))
+    return report
+
+
+def _explain_refusal(setup: Setup, host: Host) -> Need:
+    network = setup.sandbox.network
+    if network and host.is_listed(parse_entries(network.closed)):
+        return Need(f"The proxy refused {host}, which stays closed while the key is hidden.")
+    return Need(f"The proxy refused {host}.", Remedy.HOST, str(host))

@@ -1,0 +1,126 @@
+"""The checks of a commit and a push. Git runs in the sandbox, and changes nothing on a server."""
+
+import os
+import re
+import shlex
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from corral.runner.rehearsal.causes import explain_missing, find_causes, find_ports
+from corral.runner.rehearsal.results import Need, Remedy, Result
+from corral.runner.rehearsal.stage import Stage
+from corral.runner.sandbox.system_files import SSH_KEY
+
+_REMOTE: Final = """export LANGUAGE=en GIT_TERMINAL_PROMPT=0
+remote=$(git config remote.pushDefault || echo origin)
+"""
+# The newest commit of the clone's branch that the server has.
+_PUBLISHED: Final = f"""{_REMOTE}
+base=$(git merge-base HEAD $(git rev-parse --remotes="$remote") 2>/dev/null)
+"""
+# Git LFS uploads even in a dry run, so the commit must have no file that the server lacks.
+_EMPTY_COMMIT: Final = f"""{_PUBLISHED}
+if [ "$base" ]; then
+  git log -1 --format=%B "$base" | git commit-tree -p "$base" "$base^{{tree}}"
+else
+  git commit-tree -m Rehearse "$(git mktree)"
+fi"""
+_PUSH: Final = f'{_REMOTE}git push --quiet --dry-run --recurse-submodules=no "$remote" "$@"'
+_DOWNLOAD: Final = f"""{_PUBLISHED}
+[ "$base" ] && file=$(git lfs ls-files --name-only "$base" | head -n 1) && [ "$file" ] || exit 0
+empty=$(mktemp -d)
+git -c lfs.storage="$empty" -c lfs.transfer.maxretries=1 lfs fetch -I "$file" "$remote" "$base"
+"""
+_IS_WRITABLE: Final = '[ -w "$1/refs" ] || [ -w "$1.git/refs" ] || [ -w "$1/.git/refs" ]'
+_NO_LOGIN: Final = re.compile(
+    r"could not read (Username|Password)|Authentication failed|error: 40[13]"
+)
+_SSH_URL: Final = re.compile(r"(git\+)?ssh://|[^/]+:(?!//)")
+_UNREACHABLE: Final = re.compile(
+    r"Bad Gateway|Gateway Timeout|Host name not found|Connection (refused|timed out)|not allowed in"
+)
+
+
+async def check_identity(stage: Stage) -> Result:
+    if await stage.shell.test("git -c user.useConfigOnly=true var GIT_AUTHOR_IDENT"):
+        return Result("git identity", True)
+    # So that the later checks find their own faults.
+    await stage.shell.test("git config user.name Corral && git config user.email corral@invalid")
+    git = shlex.join(["git", "-C", stage.original, "config"])
+    text = f"Set one: {git} user.name NAME && {git} user.email ADDRESS"
+    return Result("git identity", False, [Need(text)])
+
+
+async def check_commit(stage: Stage) -> Result:
+    name = "commit with the hooks"
+    script = Path(__file__).with_name("commit.sh").read_text(encoding="utf-8")
+    status, output = await stage.shell.run(script)
+    if status:
+        return Result(name, False, await find_causes(stage, output))
+    return Result(name, True)
+
+
+async def check_push(stage: Stage) -> Result:
+    """Try the server first and then the hooks, to tell their faults apart."""
+    name = "push (a dry run)"
+    shell = stage.shell
+    url = await shell.ask(f'{_REMOTE}git remote get-url --push "$remote"')
+    folder = url.removeprefix("file://")
+    if folder.startswith("/") and not await shell.test(_IS_WRITABLE, folder):
+        return Result(name, False, [_explain_folder(stage, folder)])
+    refspec = f"{await shell.ask(_EMPTY_COMMIT)}:refs/heads/{stage.workplace.location.branch}"
+    if refspec.startswith(":"):
+        return Result(name, False, [Need("Git cannot make a commit in the clone.")])
+    status, output = await shell.run(_PUSH, "--no-verify", refspec)
+    if status:
+        return Result(name, False, [await _explain_server(stage, url, output)])
+    status, output = await shell.run(_PUSH, refspec)
+    if status:
+        text = "The server accepts the agent, but the pre-push hook fails."
+        if "lfs" in output.lower():
+            text += " Git LFS needs its own host for every push, also over SSH."
+        return Result(name, False, [Need(text), *await find_causes(stage, output)])
+    return Result(name, True)
+
+
+def _explain_folder(stage: Stage, folder: str) -> Need:
+    if os.path.realpath(folder) == os.path.realpath(stage.original):
+        command = shlex.join(["git", "-C", stage.original, "remote", "add", "origin", "URL"])
+        return Need(f"The project has no remote to push to. Add one: {command}")
+    text = "The remote is a folder. An agent that can write it can also change its hooks."
+    return Need(text, Remedy.WRITABLE, folder)
+
+
+async def _explain_server(stage: Stage, url: str, output: str) -> Need:
+    if url.startswith(("http://", "https://")) and _NO_LOGIN.search(output):
+        parts = urlsplit(url)
+        remote = await stage.shell.ask(f'{_REMOTE}echo "$remote"')
+        ssh_url = f"git@{parts.hostname}:{parts.path.lstrip('/')}"
+        command = shlex.join(["git", "-C", stage.original, "remote", "set-url", remote, ssh_url])
+        return Need(
+            f"The remote uses {parts.scheme.upper()}, and the agent has no credentials for a push; "
+            f"yours stay outside. Use the server's SSH address, such as: {command}"
+        )
+    if _UNREACHABLE.search(output) or not _SSH_URL.match(url):
+        return Need("The git server cannot be used. Git's message is above.")
+    key = await stage.shell.ask(f"ssh-keygen -y -P '' -f ~/{SSH_KEY}")
+    if not key:
+        return Need("The agent has no SSH key.", Remedy.SSH_KEY, url)
+    if "Host key verification failed" in output or "Could not resolve" in output:
+        return Need("The agent lacks the server's address or host key.", Remedy.SSH_KEY, url)
+    return Need(f"The server refuses the push. Register this deploy key with write access: {key}")
+
+
+async def check_lfs(stage: Stage) -> Result | None:
+    """The clone has the original's large files, so only a download shows which hosts serve them."""
+    name = "Git LFS"
+    if not await stage.shell.test("git grep -q '^[^#].*filter=lfs' -- '*.gitattributes'"):
+        return None
+    if not await stage.shell.test("git lfs version"):
+        return Result(name, False, explain_missing(stage, "git-lfs"))
+    status, output = await stage.shell.run(_DOWNLOAD)
+    if status:
+        text = "A download failed. Git LFS needs the push's login, and its own host, also over SSH."
+        return Result(name, False, [Need(text), *await find_ports(stage, output)])
+    return Result(name, True, [Need("No upload was tried. Some servers use another host for it.")])
