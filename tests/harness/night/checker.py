@@ -63,7 +63,11 @@ def check_retries(night: Evidence) -> Iterator[str]:
         if remembered.after(end.at).select("started", end.subject):
             yield f"{end.subject} ran again after it had finished"
     for request in night.select("did", "main", "queued", "guest", "later", "schedule"):
-        if len(night.search(f"DONE-{request.subject}")) > 1:
+        answers = night.search(f"DONE-{request.subject}")
+        # Claude may wake itself and finish during the wait. Nothing proves that, so the retry runs.
+        if answers and not answers[0].subject and not night.search(WAITS).select("posted", ""):
+            answers.pop(0)
+        if len(answers) > 1:
             yield f"{request.subject} was answered twice"
     for first, second in pairwise(night.search(WAITS).select("posted", "main", "!retry", "")):
         if not night.after(first.at).before(second.at).select("did", "due", "!retry"):

@@ -158,6 +158,9 @@ class RoomNotices:
         if not isinstance(text, str):
             return text
         if row["named_jobs"]:
+            is_withdrawal = row["kind"] == NoticeKind.WITHDRAWN
+            if is_withdrawal and await self.ledger.fetchval(SQL["are_retried"], row["named_jobs"]):
+                return await self._find_sent(row)  # it is too late to say that they did not run
             store = Conversations(self.ledger)
             lookups = Lookups(self.client, self.directory, store)
             text += f"\n\n{await named_messages.list_messages(store, lookups, row)}"

@@ -155,6 +155,9 @@ UPDATE bridge_room_notices SET body = NULL, done_at = statement_timestamp()
  WHERE done_at IS NULL AND kind IN ('steering', 'how_to_stop')
    AND (reply_to, ghost) IN (SELECT * FROM withdrawn);
 
+-- name: are_retried
+SELECT bool_and(retried_by IS NOT NULL) FROM bridge_delegations WHERE job_id = ANY ($1::text[]);
+
 -- name: name_jobs
 UPDATE bridge_room_notices SET named_jobs = $2 WHERE notice_id = $1;
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from corral.bridge import ports
+from corral.bridge.intake import room_notices
 from corral.bridge.intake.background import queries
 from corral.bridge.ledger import admin, background, conversations, dependents, explanations
 from corral.bridge.ledger.worker_lock import SQL as WORK
@@ -180,6 +181,7 @@ async def test_a_declined_correction_keeps_its_place_and_shares_the_notice(
         await chat.write("!retry", room=DIRECT)
     end_correction(ports.TaskState.REJECTED)
     await chat.wait_for_row(IDLE)
+    await chat.wait_for_row(POSTED)
     await chat.write("!retry", room=DIRECT)
     assert (await list_all_prompts(chat))[-3:] == [first, FORK, PUSH]
     await chat.wait_for_row(POSTED)
@@ -239,6 +241,17 @@ async def test_without_a_retry_only_others_messages_run_until_it_is_retried(
     assert PUSH not in await list_all_prompts(chat)
     await chat.write("!retry")
     assert (await list_all_prompts(chat))[-4:] == [first, first, PUSH, "reply tag"]
+
+
+async def test_a_late_notice_does_not_deny_what_a_retry_has_run(chat, queue, monkeypatch):
+    with monkeypatch.context() as patch:
+        due = conversations.SQL["due_notices"].replace("LIMIT $2", "LIMIT 0 * $2")
+        patch.setattr(room_notices, "SQL", {**conversations.SQL, "due_notices": due})
+        await queue("fail command,ok", PUSH)
+        await chat.ask("!retry")
+        assert PUSH in await list_all_prompts(chat)
+    await chat.wait_for_row(POSTED)
+    assert not chat.find_posts(dependents.NOT_RUN)
 
 
 async def test_a_rate_limit_drops_none_of_them_from_a_retry(chat, queue):
