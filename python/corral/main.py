@@ -284,9 +284,10 @@ def dismiss(
 @cli.command()
 @dir_option
 @timeout_option
+@click.option("--sizes", is_flag=True, help="Also measure their sizes on disk.")
 @json_option
 @click.pass_obj
-def clones(output: Output, chosen: tuple[Path, ...], within_s: float) -> int:
+def clones(output: Output, chosen: tuple[Path, ...], within_s: float, sizes: bool) -> int:
     """List project clones and their unfinished work.
 
     Each agent's runner inspects its own clones. Exits with status 1 if one is unavailable.
@@ -305,11 +306,11 @@ def clones(output: Output, chosen: tuple[Path, ...], within_s: float) -> int:
     cowboy = next((program for program in here if program.name == "cowboy"), None)
     if cowboy is None:
         raise UnavailableError("no agent runs here", hint="run this on the agents' host")
-    question = programs.Question("clones", ("clones",))
+    question = programs.Question("clones", ("clones", "--sizes") if sizes else ("clones",))
     (answer,) = asyncio.run(programs.query(cowboy, [question], variables, within_s))
     if answer.data is None:
         raise UnavailableError(answer.trouble)
-    return print_clones(output, answer.data)
+    return print_clones(output, answer.data, sizes=sizes)
 
 
 @cli.command("check-host")

@@ -38,7 +38,7 @@ def test_only_a_stop_ends_an_unattended_task(tmp_path, session_seed):
         printed = guest.run(f"{INSTALL} 2>&1")
         assert "No budget stops a running turn" in printed
         directory = re.search("Deployment: (.*)", printed)[1]
-        phone.ask("bot", "sh echo $ANTHROPIC_API_KEY $PWD", "corral-dummy-key.*/shop-")
+        phone.ask("bot", "sh echo $ANTHROPIC_API_KEY $PWD", "corral-dummy-key.*/clones/")
 
         additions = "--env GH_TOKEN --allow @kim:corral.test --allow-host docs.example.org"
         guest.run(f"cd; GH_TOKEN=12345 corral service install --add {additions}")

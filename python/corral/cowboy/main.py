@@ -125,6 +125,7 @@ def drain(agents: tuple[str, ...], hint: str = "") -> None:
 @click.option("--append-path", metavar="DIR", help="Add this to the PATH of runs.")
 @click.option("--sandbox", metavar="JSON", help="Confine all runs; `corral up` writes this plan.")
 @click.option("--handoff", default="", metavar="SOURCE", help="Allow hand-offs; for `corral up`.")
+@click.option("--clones-dir", metavar="DIR", help="Keep new clones there; for `corral up`.")
 @log_level_option
 def runner(
     agent: str,
@@ -135,6 +136,7 @@ def runner(
     append_path: str | None = None,
     sandbox: str | None = None,
     handoff: str = "",
+    clones_dir: str | None = None,
 ) -> int:
     """Run an agent's runner.
 
@@ -167,9 +169,10 @@ def runner(
             sandbox=None if sandbox is None else Sandbox(SandboxPlan.parse_json(sandbox)),
         )
         post_socket = settings.reply_socket(agent).absolute()
+        clones_folder = Path(clones_dir).absolute() if clones_dir else None
         return service.RunnerOptions(
             agent=agent,
-            plans=build_plans(sources, inheritance.variables, post_socket),
+            plans=build_plans(sources, inheritance.variables, post_socket, clones_folder),
             socket=settings.runner_socket(agent),
             runs=settings.runs_path(agent),
             daemon_uid=settings.daemon_uid(),

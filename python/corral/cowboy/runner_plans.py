@@ -26,6 +26,7 @@ def build_plans(
     sources: SourcesFile,
     inherited: Mapping[str, str] | None = None,
     post_socket: Path | None = None,
+    clones: Path | None = None,
 ) -> dict[str, Plan]:
     """Return each source's plan by name. ``inherited`` is added to the runs' environment.
 
@@ -36,12 +37,14 @@ def build_plans(
     common = ChainMap(inherited)
     posting = common.new_child({POST_SOCKET_VARIABLE: str(post_socket)} if post_socket else {})
     return {
-        name: _build_plan(name, source, posting if source.late_output else common)
+        name: _build_plan(name, source, posting if source.late_output else common, clones)
         for name, source in sources.sources.items()
     }
 
 
-def _build_plan(name: str, source: SourceConfig, inherited: ChainMap[str, str]) -> Plan:
+def _build_plan(
+    name: str, source: SourceConfig, inherited: ChainMap[str, str], clones: Path | None
+) -> Plan:
     runner = source.runner
     if runner.reply_max_bytes > REPLY_MAX_BYTES_LIMIT:
         raise ConfigError(
@@ -69,6 +72,7 @@ def _build_plan(name: str, source: SourceConfig, inherited: ChainMap[str, str]) 
                 reply_max_bytes=runner.reply_max_bytes,
                 attachments_max_bytes=source.attachments_max_bytes,
             ),
+            clones_directory=clones,
             progress=source.progress,
             schedule_tool=source.schedule_tool,
             late_output=source.late_output,

@@ -131,8 +131,8 @@ class RunTable:
                 self._kill(turn, attempt, reason)
             case Forget(turn, attempt):
                 self._forget(turn, attempt)
-            case ListClones():
-                self._starter.send_clones(self._send)
+            case ListClones(sizes):
+                self._starter.send_clones(self._send, sizes=sizes)
 
     def stop(self) -> None:
         """Ignore further prepares and kill all runs. Their outcomes stay unknown."""

@@ -139,7 +139,7 @@ class Starter:
         for pool in self._pools.values():
             pool.on_background_work = self.watch_disk
         self._desks: dict[str, Desk] = {}  # by source
-        self._listing: asyncio.Task[None] | None = None
+        self._listings: dict[bool, asyncio.Task[None]] = {}  # by whether they have sizes
         self._secrets: dict[str, Secrets] = {}  # by source
         self._variables: dict[str, str] = {}  # from which they were collected
         self._transcribers = {
@@ -276,15 +276,16 @@ class Starter:
         if pool := self._pools.get(source_of(turn)):
             pool.forget_work(turn)
 
-    def send_clones(self, send: Callable[[Clones], None]) -> None:
+    def send_clones(self, send: Callable[[Clones], None], *, sizes: bool = False) -> None:
         """Inspect the clones in the background. Concurrent requests share one response."""
 
         async def inspect_and_send() -> None:
-            lists = await asyncio.gather(*(pool.list_clones() for pool in self._pools.values()))
-            send(Clones(tuple(chain.from_iterable(lists))))
+            pools = self._pools.values()
+            lists = await asyncio.gather(*(pool.list_clones(sizes=sizes) for pool in pools))
+            send(Clones(tuple(chain.from_iterable(lists)), sizes))
 
-        if self._listing is None or self._listing.done():
-            self._listing = report_errors(asyncio.create_task(inspect_and_send()))
+        if sizes not in self._listings or self._listings[sizes].done():
+            self._listings[sizes] = report_errors(asyncio.create_task(inspect_and_send()))
 
     async def close(self) -> None:
         """Stop the warm ACP agents, and any inspection of their clones."""
@@ -292,9 +293,9 @@ class Starter:
             self._disk_watch.close()
         for sweeper in self._sweepers:
             sweeper.cancel()
-        if self._listing is not None:
-            self._listing.cancel()
-            await asyncio.wait([self._listing])
+        for listing in list(self._listings.values()):
+            listing.cancel()
+            await asyncio.wait([listing])
         await asyncio.gather(*(pool.close() for pool in self._pools.values()))
 
     def start(

@@ -129,7 +129,7 @@ def test_git_runs_nothing_of_the_agents_outside(shell):
         assert "Read-only" in shell.run("say", "!project default sh touch shop/new 2>&1").stdout
     assert (home / "state/ran").exists()
     assert not (home / "escaped").exists()
-    (clone,) = shell.glob("shop-*/.git")
+    (clone,) = shell.glob("clones/*/.git")
     git(clone.parent, "status")
     assert (home / "escaped").exists()
 

@@ -70,15 +70,16 @@ def test_replaced_state_is_kept_and_the_restored_one_is_private(house, folder):
     assert up_options.parse(["--dir", str(folder)]).dir == folder
 
 
+@pytest.mark.parametrize("clones", ["clones", CLONES])
 @pytest.mark.parametrize("name", [".git/config", ".claude/settings.local.json"])
-def test_a_clones_hooks_and_rules_follow_it_to_another_folder(house, monkeypatch, name):
+def test_a_clones_hooks_and_rules_follow_it_to_another_folder(house, monkeypatch, name, clones):
     old, new = house.base / "up", house.base / "new"
-    content = f'"{old}/{CLONES}/shop/file"'.encode()
-    house.put({f"up/{CLONES}/shop/{name}": content, f"outside/{name}": content})
-    (old / CLONES / "link").symlink_to(house.base / "outside")
+    content = f'"{old}/{clones}/shop/file"'.encode()
+    house.put({f"up/{clones}/shop/{name}": content, f"outside/{name}": content})
+    (old / clones / "link").symlink_to(house.base / "outside")
     back_up(house, old, monkeypatch)
     restore(new, house.target, print, replace=False)
-    assert (new / CLONES / "shop" / name).read_text() == f'"{new}/{CLONES}/shop/file"'
+    assert (new / clones / "shop" / name).read_text() == f'"{new}/{clones}/shop/file"'
     assert (house.base / "outside" / name).read_bytes() == content
 
 

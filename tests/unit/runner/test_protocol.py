@@ -283,5 +283,7 @@ def test_an_endless_line_is_refused_before_its_end_and_not_collected() -> None:
 
 
 def test_a_clone_without_work_or_a_branch_reaches_the_daemon():
-    listing = protocol.Clones((protocol.Clone("shop", "/clones/shop", "", "", in_use=False),))
+    listing = protocol.Clones(
+        (protocol.Clone("shop", "/clones/shop", "", "", in_use=False, size_bytes=1),), sizes=True
+    )
     assert protocol.decode_event(protocol.encode_event(listing)) == listing

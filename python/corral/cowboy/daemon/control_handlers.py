@@ -92,10 +92,10 @@ class ControlHandlers:
         """List the faults of which the operator is to be told."""
         return {"alerts": [finding.as_dict() for finding in await self._find_alerts()]}
 
-    async def clones(self, _request: Request) -> dict[str, object]:
+    async def clones(self, request: Request) -> dict[str, object]:
         """Only the runner may inspect a clone: it runs git with the agent's rights."""
         runner = self._daemon.runner
-        clones = await runner.list_clones() if runner else ()
+        clones = await runner.list_clones(sizes=request.get("sizes") is True) if runner else ()
         return {"clones": [asdict(clone) for clone in clones]}
 
     async def _find_alerts(self) -> list[Finding]:

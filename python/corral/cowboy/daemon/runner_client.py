@@ -121,15 +121,13 @@ class RunnerClient:
     def forget(self, turn: str, attempt: int) -> bool:
         return self._send(domain.Forget(turn, attempt))
 
-    async def list_clones(self) -> tuple[Clone, ...]:
+    async def list_clones(self, *, sizes: bool = False) -> tuple[Clone, ...]:
         """Raises `UnavailableError`."""
         connection = self._connection
-        if connection is None or not self._send(domain.ListClones()):
+        if connection is None or not self._send(domain.ListClones(sizes)):
             raise UnavailableError("the runner is not connected", hint="see corral doctor")
         # Concurrent callers share one response.
-        if connection.clones.done():
-            connection.clones = asyncio.Future()
-        response = connection.clones
+        response = connection.clones.setdefault(sizes, asyncio.Future())
         await asyncio.wait([response], timeout=CLONES_TIMEOUT_S)
         if response.cancelled() or not response.done():
             hint = "try again; restart it if it runs an older release"
@@ -190,7 +188,7 @@ class _Connection(asyncio.Protocol):
         self.reads_settings = False
         self.answered = asyncio.Event()
         self.lost = asyncio.Event()
-        self.clones: asyncio.Future[tuple[Clone, ...]] = asyncio.Future()
+        self.clones: dict[bool, asyncio.Future[tuple[Clone, ...]]] = {}  # by `sizes`
 
     def send(self, frame: bytes) -> bool:
         if not self._open or self._transport is None:
@@ -224,7 +222,8 @@ class _Connection(asyncio.Protocol):
         self._open = False
         self.answered.set()
         self.lost.set()
-        self.clones.cancel()
+        while self.clones:
+            self.clones.popitem()[1].cancel()
 
     def _handle_event(self, event: domain.Event) -> None:
         match event:
@@ -240,9 +239,9 @@ class _Connection(asyncio.Protocol):
             case Rejected(reason):
                 _log.error("runner_rejected", reason=reason)
                 self.abort()
-            case Clones(clones):
-                if not self.clones.done():
-                    self.clones.set_result(clones)
+            case Clones(clones, sizes):
+                if sizes in self.clones:
+                    self.clones.pop(sizes).set_result(clones)
             case _ if self.runner_id is not None:
                 self._on_event(event)
             case _:

@@ -12,10 +12,13 @@ from corral.local.config.edited import list_edited
 from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
 from corral.runner.homes.sessions import relocate_sessions
+from corral.runner.protocol.names import CLONES_FOLDER
 from corral.runner.vendors.claude import LOCAL_RULES
 
 DESCRIPTIONS: Final = ("corral.toml", ".corral.toml.generated", "agent.json")
 CLONE_SETTINGS: Final = (".git/config", LOCAL_RULES)
+_ENTRIES: Final = "*/channels/checkouts-*/*/*"
+_CLONE_PLACES: Final = {CLONES_FOLDER: "*", "state": _ENTRIES, "agents/state": _ENTRIES}
 
 
 def relocate_files(old: Path, new: Path) -> None:
@@ -38,15 +41,18 @@ def relocate_files(old: Path, new: Path) -> None:
 
 def relocate_clones(old: Path, new: Path) -> None:
     """A clone's `core.hooksPath` and deny rules can name its path, and would stop applying."""
-    old = Path(os.path.realpath(old))
-    new = new.resolve()
+    for folder, clones in _CLONE_PLACES.items():
+        _relocate_settings(Path(os.path.realpath(old)) / folder, new.resolve() / folder, clones)
+
+
+def _relocate_settings(old: Path, new: Path, clones: str) -> None:
     if old == new:
         return
     for name in CLONE_SETTINGS:
         is_json = name == LOCAL_RULES
-        before = _escape_state_folder(old, is_json=is_json)
-        after = _escape_state_folder(new, is_json=is_json)
-        for path in new.glob(f"state/*/channels/checkouts-*/*/*/{name}"):
+        before = _escape_folder(old, is_json=is_json)
+        after = _escape_folder(new, is_json=is_json)
+        for path in new.glob(f"{clones}/{name}"):
             # The agent may have put a link there.
             if os.path.realpath(path) == str(path) and path.is_file():
                 path.chmod(path.stat().st_mode | 0o600)
@@ -66,9 +72,9 @@ def relocate_homes(old: Path, new: Path) -> list[Path]:
     return failed
 
 
-def _escape_state_folder(folder: Path, *, is_json: bool) -> bytes:
+def _escape_folder(folder: Path, *, is_json: bool) -> bytes:
     """Spell the path as it appears between quotes, in a JSON file or in git's configuration."""
-    quoted = json.dumps(f"{folder}/state/", ensure_ascii=is_json)
+    quoted = json.dumps(f"{folder}/", ensure_ascii=is_json)
     return os.fsencode(quoted[1:-1])
 
 

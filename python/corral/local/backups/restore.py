@@ -45,7 +45,7 @@ def restore(directory: Path, source: Path, tell: Tell, *, replace: bool) -> None
         except OSError as error:
             raise StorageError(f"{error.filename or directory}: {error.strerror}") from error
         relocation.relocate_files(original.directory, directory)
-        relocation.relocate_clones(LocalHost.of(original).agent_folder, host.agent_folder)
+        relocation.relocate_clones(original.directory, directory)
         for home in relocation.relocate_homes(original.directory, directory):
             tell(f"warning: the sessions in {home} may open only in {original.directory}")
             tell("  restore the backup there, or check that bubblewrap works and restore it again")

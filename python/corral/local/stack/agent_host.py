@@ -31,6 +31,7 @@ class GatewaySide:
         own: OwnAgent | None = None,
         agents: Mapping[str, OwnAgent] | None = None,
         settings: Mapping[str, Any] | None = None,
+        top: Path | None = None,
     ) -> None:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
         self.own_agents = dict(agents or {})
@@ -40,6 +41,7 @@ class GatewaySide:
         options = Options(
             AGENT_NAME,
             base=base,
+            top=top,
             sweep=False,
             edit=edit,
             agents=self.own_agents,

@@ -138,7 +138,11 @@ class BridgeStack:
         self.side: GatewaySide | None = None
         if options.gateway:
             self.side = GatewaySide(
-                self.base / "agents", options.own, options.own_agents, options.gateway_settings
+                self.base / "agents",
+                options.own,
+                options.own_agents,
+                options.gateway_settings,
+                top=self.base,
             )
         self._write_config()
         self.settings = self._load_settings()

@@ -41,6 +41,7 @@ from corral.local.stack.topology import (
     render,
 )
 from corral.runner.protocol.late import POST_KEY_FILE
+from corral.runner.protocol.names import CLONES_FOLDER
 
 REDIS = "redis"
 DAEMON = "daemon"
@@ -73,6 +74,7 @@ class Options:
     sweep: bool = True  # on exit, kill processes with `base` in their environment
     own: OwnAgent | None = None  # replaces the built-in program
     agents: Mapping[str, OwnAgent] = field(default_factory=dict)  # all that run, instead of `own`
+    top: Path | None = None  # the deployment's directory, if `base` is a folder in it
 
 
 def _list_sources(options: Options) -> Rendered:
@@ -185,6 +187,8 @@ class AgentStack:
         }
         options = [*own.list_runner_options(), f"--append-path={program.parent.absolute()}"]
         options.append(f"--handoff={CHAT_SOURCE}")
+        top = self.options.top or self.base
+        options.append(f"--clones-dir={top.absolute() / CLONES_FOLDER}")
         post_key = self.topology.runtime_dir.absolute() / agent / POST_KEY_FILE
         if not own.homes:
             post_key.unlink(missing_ok=True)

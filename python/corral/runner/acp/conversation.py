@@ -258,6 +258,7 @@ class Conversation:
             request, self._respond, router.route_update, on_exit, router.route_signs, self._starts
         )
         self.account.vendor = self.connection.vendor
+        self.account.cwd = self.work.cwd = self.directory
 
     def record_steering(self) -> None:
         """Remember that the prompt gets a correction, which a repeat of its turn would lack."""
@@ -437,9 +438,8 @@ class Conversation:
             self.late.post_transcript(transcript)
 
     def _new_transcript(self) -> Transcript:
-        workplace = self.workplace
-        roots = (workplace.directory, workplace.root)
-        transcript = Transcript(self._plan.output, self.secrets, workplace.workspace, roots)
+        roots = self.workplace.roots
+        transcript = Transcript(self._plan.output, self.secrets, self.workplace.workspace, roots)
         transcript.may_be_quiet = True  # as late output
         return transcript
 

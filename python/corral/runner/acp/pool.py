@@ -377,8 +377,8 @@ class Pool:
         if self.is_rebooting:
             self.work.flush_marks()
 
-    async def list_clones(self) -> list[Clone]:
-        return await self._checkouts.list_clones()
+    async def list_clones(self, *, sizes: bool = False) -> list[Clone]:
+        return await self._checkouts.list_clones(sizes=sizes)
 
     def _list_predecessors(self, request: PrepareRequest) -> list[Conversation]:
         """Return the other conversations that are in the clone which this request will enter."""

@@ -12,6 +12,7 @@ from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress
 from corral.runner.projects import environment_script, rights
+from corral.runner.projects.clone_paths import locate_clones
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.manifests import Manifest, read_manifest
 from corral.runner.projects.projects import (
@@ -89,18 +90,16 @@ class Workplace:
         self._project = plan.projects.get(self.location.project)
         self.script = environment_script.locate_script(self._project)
         channels = Path(os.path.realpath(channel.directory.parent))
-        root = Path(os.path.realpath(self.directory))
+        clones = Path(os.path.realpath(locate_clones(plan, channels)))
         self.is_private = bool(self.location.branch) or self.directory == channel.directory
-        if self.is_private:
-            # Not through the directory itself, which the agent can replace with a link.
-            root = channels / self.directory.relative_to(channel.directory.parent)
-        self.root = root
-        self.channels = channels
+        self.root = root = self._resolve_root()
+        self.roots = [self.directory, root]  # transcripts share this list
+        self.private_folders = (channels, clones)  # of all conversations
         activity = activity or Activity()
         self.provenance = Provenance(channel, root, channels, activity, is_own=self.is_private)
         self.workspace: Workspace | None = None
         if plan.linked_files != "ignore":
-            self.workspace = Workspace(root, channels, self.provenance)
+            self.workspace = Workspace(root, channels, self.provenance, clones)
 
     @property
     def directory(self) -> Path:
@@ -202,6 +201,7 @@ class Workplace:
         if self.location.branch and self._holding is None:
             self._holding = await self._projects.take_over(self.channel, self.location)
             self.location = self.location._replace(branch=self._holding.branch)
+            self._follow_clone(self._projects)
             if work := self._holding.news:
                 transcript.note(_KEPT.format(project=escape(self.location.project), work=work))
         note = await self._projects.prepare(self.channel, self.location, is_chosen=is_chosen)
@@ -257,6 +257,22 @@ class Workplace:
             with contextlib.suppress(OSError):  # on a full disk, the next process is told again
                 lineage.write_holding(self.location.project, self._holding)
         return join_paragraphs(*notes)
+
+    def _resolve_root(self) -> Path:
+        if self.is_private:
+            # Not through the directory itself, which the agent can replace with a link.
+            return Path(os.path.realpath(self.directory.parent), self.directory.name)
+        return Path(os.path.realpath(self.directory))
+
+    def _follow_clone(self, projects: Projects) -> None:
+        """When a clone with a long path was set aside, the next one has a short path."""
+        location = self.location
+        clone = projects.locate_clone(self.channel, location.project, location.first_session)
+        self.location = location._replace(directory=clone)
+        self.root = self.provenance.root = self._resolve_root()
+        self.roots[:] = [clone, self.root]
+        if self.workspace is not None:
+            self.workspace.root = self.root
 
     def _load_manifest(self, transcript: Transcript) -> None:
         manifest = read_manifest(self.directory)

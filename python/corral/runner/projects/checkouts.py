@@ -6,19 +6,19 @@ complete.
 
 import asyncio
 import contextlib
-import glob
 import os
-import re
 import secrets
 import time
 import uuid
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
+from corral.runner.projects.clone_paths import ClonePaths, parse_project
 from corral.runner.projects.cloning import CloneRequest, SourceError, create_clone
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.manifests import remove_manifest
@@ -56,6 +56,7 @@ class Checkouts:
         vacate: Callable[[Path], Awaitable[None]],
     ) -> None:
         self.directory = directory
+        self.paths = ClonePaths(plan, directory)
         self._plan = plan
         self.git = Git(plan, launcher)
         self.leaders = self.git.leaders
@@ -65,7 +66,7 @@ class Checkouts:
         self._used: set[Path] = set()  # since the current search for room began
         self._kept: dict[Path, tuple[list[int], float]] = {}  # its versions, and an expiry
 
-    async def provide(self, request: CloneRequest) -> str:
+    async def provide(self, request: CloneRequest, entry: Path | None = None) -> str:
         """Clone unless the checkout exists, and describe a new one. Raises `AgentError`."""
         if self.mark_used(request.checkout):
             return ""
@@ -73,7 +74,7 @@ class Checkouts:
             try:
                 await self._remove_leftovers()
                 await self._make_room()
-                return await self._clone(request)
+                return await self._clone(request, entry or request.checkout)
             except CommandError as error:
                 await self._remove_leftovers()
                 detail = "the project could not be cloned; ask the operator, who can see the cause"
@@ -83,13 +84,16 @@ class Checkouts:
 
     def locate(self, project: str, ident: str) -> Path:
         """`ident` is a UUID."""
-        return self.directory / f"{project}-{ident}"
+        return self.paths.locate(self.paths.locate_entry(project, ident))
 
     def set_aside(self, checkout: Path) -> None:
         """Free the path. The clone keeps its ignored files until its place is needed."""
-        with contextlib.suppress(FileNotFoundError):
-            checkout.rename(self.locate(_parse_project(checkout), str(uuid.uuid4())))
-        remove_manifest(checkout)
+        if entry := self.paths.list_existing().get(checkout):
+            new_entry = self.paths.locate_entry(parse_project(entry), str(uuid.uuid4()))
+            aside = self.paths.locate(new_entry)
+            self.paths.link(new_entry, aside)
+            checkout.rename(aside)
+            self.paths.remove_if_dangling(entry)
 
     async def describe_work(self, checkout: Path) -> str:
         """Return the unfinished work. It is empty only if there certainly is none."""
@@ -110,14 +114,24 @@ class Checkouts:
             return ""
         return branch[:BRANCH_MAX_CHARS]
 
-    async def list_clones(self) -> list[Clone]:
+    async def list_clones(self, *, sizes: bool = False) -> list[Clone]:
         slots = asyncio.Semaphore(INSPECTIONS_MAX)
-        # Unlike `Path.glob`, this raises no error, which would stop the runner.
-        names = glob.glob("*", root_dir=self.directory)  # noqa: PTH207
-        checkouts = [self.directory / name for name in sorted(names)]
-        return await asyncio.gather(*(self._inspect(checkout, slots) for checkout in checkouts))
+        deadline_s = asyncio.get_running_loop().time() + LISTING_TIMEOUT_S
+        existing = self.paths.list_existing().items()
+        clones = await asyncio.gather(*(self._inspect(*pair, slots) for pair in existing))
+        if not sizes:
+            return clones
+        return await asyncio.gather(*(self._measure(clone, slots, deadline_s) for clone in clones))
 
-    async def _inspect(self, checkout: Path, slots: asyncio.Semaphore) -> Clone:
+    async def _measure(self, clone: Clone, slots: asyncio.Semaphore, deadline_s: float) -> Clone:
+        with contextlib.suppress(CommandError, OSError, ValueError):  # includes the timeout
+            async with asyncio.timeout_at(deadline_s), slots:
+                # du fails if a build deletes a file meanwhile, but still prints the sum.
+                output = await self.git.run("/bin/sh", "-c", 'du -sk -- "$0" || :', clone.path)
+            return replace(clone, size_bytes=int(output.partition("\t")[0]) * 1024)
+        return clone
+
+    async def _inspect(self, checkout: Path, entry: Path, slots: asyncio.Semaphore) -> Clone:
         work = UNKNOWN_WORK
         branch = ""
         with contextlib.suppress(OSError):  # includes the timeout
@@ -125,7 +139,7 @@ class Checkouts:
                 work = await self.describe_work(checkout)
                 branch = await self.read_branch(checkout)
         return Clone(
-            project=_parse_project(checkout),
+            project=parse_project(entry),
             path=str(checkout),
             branch=branch,
             work=work,
@@ -141,9 +155,10 @@ class Checkouts:
             return False
         return True
 
-    async def _clone(self, request: CloneRequest) -> str:
+    async def _clone(self, request: CloneRequest, entry: Path) -> str:
         partial = self._new_temporary_path()
         description = await create_clone(self.git, request, partial)
+        self.paths.link(entry, request.checkout)
         with contextlib.suppress(CommandError):  # after a power cut, files must not look edited
             await self.git.run("sync", "-f", str(partial))
         partial.rename(request.checkout)
@@ -152,7 +167,7 @@ class Checkouts:
         return description
 
     async def _make_room(self) -> None:
-        checkouts = sorted(self.directory.glob("[!.]*"), key=lambda path: path.lstat().st_mtime_ns)
+        checkouts = sorted(self.paths.list_existing(), key=lambda path: path.lstat().st_mtime_ns)
         excess = len(checkouts) + 1 - self._plan.checkouts_max
         now_s = time.monotonic()
         self._kept = {path: kept for path, kept in self._kept.items() if kept[1] > now_s}
@@ -197,6 +212,7 @@ class Checkouts:
         return True
 
     async def _remove_leftovers(self) -> None:
+        self.paths.remove_dangling()
         if leftovers := [str(path) for path in self.directory.glob(f"{TEMPORARY_PREFIX}*")]:
             with contextlib.suppress(CommandError):  # the next clone tries again
                 await self.git.run("rm", "-rf", "--", *leftovers)
@@ -215,7 +231,3 @@ def _read_versions(checkout: Path) -> list[int]:
         with contextlib.suppress(OSError):
             versions.append(folder.lstat().st_ctime_ns)
     return versions
-
-
-def _parse_project(checkout: Path) -> str:
-    return re.sub(r"-[0-9a-f-]{36}\Z", "", checkout.name)

@@ -42,6 +42,7 @@ class Git:
     def __init__(self, plan: AcpPlan, launcher: Launcher, channel: Channel | None = None) -> None:
         self.leaders: set[int] = set()  # pids that only this object may reap
         self.is_sandboxed = launcher.sandbox is not None
+        self.clones_directory = plan.clones_directory
         self.homes = launcher.homes
         self._source_plan = plan
         self._plan, self._launcher = launcher.enter_home(plan, channel)

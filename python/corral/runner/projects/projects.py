@@ -87,7 +87,7 @@ class Projects:
         if project is None:  # `prepare` refuses a project that is gone
             directory = None if name else self._locate_working_directory(channel)
             return Location(name, Path(directory or channel.directory), first_session=first)
-        checkout = self._checkouts.locate(name, lineage.id)
+        checkout = self.locate_clone(channel, name, first)
         if project["checkout"] == "shared":
             shared = Location(name, Path(project["path"]), first_session=first)
             has_clone = os.path.lexists(checkout) and self._read_shared(channel, shared) == ""
@@ -95,6 +95,19 @@ class Projects:
             if is_chosen or not has_clone:
                 return shared
         return Location(name, checkout, lineage.read_holding(name).branch, first)
+
+    def locate_clone(self, channel: Channel, project: str, first_session: str) -> Path:
+        """A session from a clone with a long path gets the replacement there, or it would end."""
+        entry = self._locate_entry(channel, project, first_session)
+        if not os.path.lexists(entry):
+            has_session = channel.has_record(records.SESSION) and _read_name(channel) == project
+            was_shared = channel.read_record(records.PROJECT).get("shared")
+            if has_session and not was_shared and not _has_short_clone(channel, project):
+                return entry
+        return self._checkouts.paths.locate(entry)
+
+    def _locate_entry(self, channel: Channel, project: str, first_session: str) -> Path:
+        return self._checkouts.paths.locate_entry(project, Lineage(channel, first_session).id)
 
     async def take_over(self, channel: Channel, location: Location) -> Holding:
         """Hold the lineage's clone. The agent of its last holder must have stopped.
@@ -139,7 +152,11 @@ class Projects:
             return ""
         was_here = _read_name(channel) == location.project and not change
         request = CloneRequest(project, location.directory, location.branch, was_here)
-        if description := await self._checkouts.provide(request):
+        entry = self._locate_entry(channel, location.project, location.first_session)
+        description = await self._checkouts.provide(request, entry)
+        if entry != location.directory and not _has_short_clone(channel, location.project):
+            channel.write_record(records.SHORT_CLONE, {"name": location.project}, flush=True)
+        if description:
             channel.create()
             channel.write_record(
                 records.CLONE_DESCRIPTION, {location.project: description}, flush=False
@@ -277,6 +294,10 @@ class Projects:
             Choice(name, name, project["description"])
             for name, project in self._plan.projects.items()
         ]
+
+
+def _has_short_clone(channel: Channel, project: str) -> bool:
+    return channel.read_record(records.SHORT_CLONE).get("name") == project
 
 
 def _read_name(channel: Channel) -> str:

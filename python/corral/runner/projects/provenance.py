@@ -107,9 +107,9 @@ class Provenance:
     ) -> None:
         self._is_own = is_own
         self._channel = channel
-        self._root = root
+        self.root = root
         self._activity = activity
-        self._private = root.is_relative_to(channels)
+        self._private = is_own or root.is_relative_to(channels)
         self._versions: dict[str, int] = {}  # by path, as a tool call left the file
         self._periods: deque[list[int]] = deque(maxlen=PERIODS_MAX)  # when it worked alone
         self._alone_since_ns: int | None = None
@@ -179,15 +179,15 @@ class Provenance:
         if other is self:
             return False
         if self._private or other._private:
-            return self._root == other._root
-        return self._root.is_relative_to(other._root) or other._root.is_relative_to(self._root)
+            return self.root == other.root
+        return self.root.is_relative_to(other.root) or other.root.is_relative_to(self.root)
 
     def add_files(self, paths: Iterable[str]) -> None:
         """Record the files that a tool call has read or written."""
         for path in paths:
             with contextlib.suppress(OSError, ValueError):
-                real = Path(os.path.realpath(self._root / path))
-                if real.is_relative_to(self._root):
+                real = Path(os.path.realpath(self.root / path))
+                if real.is_relative_to(self.root):
                     self._versions.pop(str(real), None)
                     self._versions[str(real)] = real.stat().st_ctime_ns
         while len(self._versions) > FILES_MAX:
@@ -198,7 +198,7 @@ class Provenance:
         """Record the files that a tool call could not read, although they exist."""
         for path in paths:
             with contextlib.suppress(OSError, ValueError):
-                real = Path(os.path.realpath(self._root / path))
+                real = Path(os.path.realpath(self.root / path))
                 if real.is_file() and str(real) not in self._unreadable:
                     self._unreadable = [*self._unreadable, str(real)][-FILES_MAX:]
                     self._store()

@@ -35,6 +35,8 @@ def find_trees(git: Git, channel: Channel, root: Path, *, is_private: bool) -> l
     with contextlib.suppress(NoRepositoryError):
         return [WorkingTree(git, root, is_private=is_private)]
     closed = {resolve(channel.directory.parent), *git.list_hidden(root)}
+    if git.clones_directory:
+        closed.add(resolve(git.clones_directory))
     tops = _search_below(root, closed)
     tops.sort(key=lambda top: (top / ".git").lstat().st_mtime_ns, reverse=True)
     return [WorkingTree(git, top, is_private=is_private, within=root) for top in tops]

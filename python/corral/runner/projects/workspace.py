@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 from corral.core.wire.attachments import Attachment, AttachmentError
 from corral.runner.projects.provenance import Provenance
+from corral.runner.sandbox.layout import is_within
 
 INSTRUCTIONS = (
     "Note from the chat client: the user cannot open your files. To send one, link it in your "
@@ -31,11 +32,17 @@ _REVIEWED_FILES = (
 
 
 class Workspace:
-    """`root` has no symbolic links. `channels` holds other conversations, and may be inside it."""
+    """`root` has no symbolic links. It may contain others' folders, in `channels` and `clones`."""
 
-    def __init__(self, root: Path, channels: Path, provenance: Provenance | None = None) -> None:
-        self._root = root
-        self._channels = channels
+    def __init__(
+        self,
+        root: Path,
+        channels: Path,
+        provenance: Provenance | None = None,
+        clones: Path | None = None,
+    ) -> None:
+        self.root = root
+        self._private_folders = (channels, clones or channels)
         self._provenance = provenance
         self.hidden: list[Path] = []  # by the agent's sandbox
         self.copied: list[Path] = []  # the project's ignored files, relative to the root
@@ -59,7 +66,7 @@ class Workspace:
         versions: dict[Path, int] = {}
         for folder in ("", *folders):
             with contextlib.suppress(OSError, ValueError):
-                path = _join_link(self._root / folder, link)
+                path = _join_link(self.root / folder, link)
                 real = Path(os.path.realpath(path))
                 if not self._is_outside(real):
                     versions[real] = path.stat().st_ctime_ns
@@ -80,7 +87,7 @@ class Workspace:
     ) -> Attachment | None:
         """Return the linked file, or None if the link names none. Raises `AttachmentError`."""
         try:
-            path = _join_link(self._root, link)
+            path = _join_link(self.root, link)
             # Check before opening, so that an error does not reveal what exists outside.
             self.check_path(Path(os.path.realpath(path)), is_tracked=is_tracked)
             # O_PATH opens nothing, and the kernel then names the file that we really hold.
@@ -129,18 +136,18 @@ class Workspace:
             raise AttachmentError("the agent is not known to have deleted it in this conversation")
 
     def _is_outside(self, real: Path) -> bool:
-        is_own = self._channels in self._root.parents  # a channel's directory, or a checkout
-        is_foreign = real.is_relative_to(self._channels) and not is_own
+        is_own = is_within(self.root.parent, self._private_folders)
+        is_foreign = is_within(real, self._private_folders) and not is_own
         is_hidden = any(real.is_relative_to(hidden) for hidden in self.hidden)
-        return is_foreign or is_hidden or not real.is_relative_to(self._root)
+        return is_foreign or is_hidden or not real.is_relative_to(self.root)
 
     def check_path(self, real: Path, *, is_tracked: bool = False) -> None:
         """Raise `AttachmentError` if such a file is never sent. Only `!diff` sets `is_tracked`."""
         if self._is_outside(real):
             raise AttachmentError("it is outside the agent's workspace")
-        if real.relative_to(self._root) in self.copied:
+        if real.relative_to(self.root) in self.copied:
             raise AttachmentError("copies of the project's ignored files are never sent")
-        relative = real.relative_to(self._root)
+        relative = real.relative_to(self.root)
         names = list(relative.parts)
         if is_tracked:
             names = [name for name in relative.parent.parts if name not in _REVIEWED_FOLDERS]

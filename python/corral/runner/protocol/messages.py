@@ -182,6 +182,8 @@ class Forget:
 class ListClones:
     """The runner responds with `Clones`."""
 
+    sizes: bool = False
+
 
 Request = Hello | PrepareRequest | Go | Query | Kill | Forget | ListClones
 
@@ -287,11 +289,13 @@ class Clone:
     branch: str
     work: str
     in_use: bool
+    size_bytes: int | None = None  # on disk, if it was asked for and measured in time
 
 
 @dataclass(frozen=True, slots=True)
 class Clones:
     clones: tuple[Clone, ...]
+    sizes: bool = False  # as in the request
 
 
 RunnerEvent = Prepared | Refused | RunState | Finished | Progress | Late
@@ -322,7 +326,7 @@ def decode_request(line: bytes) -> Request:
         case "forget":
             return Forget(*_decode_run(frame))
         case "clones":
-            return ListClones()
+            return ListClones(sizes=frame.raw("sizes") is True)
     raise frames.FrameError("op: not an operation of this protocol")
 
 
@@ -354,7 +358,8 @@ def decode_event(line: bytes) -> Event:
         case "late":
             return _decode_late(frame)
         case "clones":
-            return Clones(tuple(map(_decode_clone, frame.objects("clones"))))
+            clones = tuple(map(_decode_clone, frame.objects("clones")))
+            return Clones(clones, sizes=frame.raw("sizes") is True)
     raise frames.FrameError("ev: not an event of this protocol")
 
 
@@ -397,6 +402,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "thread",
         "chat",
         "reads_settings",
+        "sizes",
     }
 )
 
@@ -414,7 +420,7 @@ def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[s
             value = frames.base64_text(value)
         elif isinstance(value, (RunIdentity, RunResult)):
             value = _encode_fields(value)
-        elif isinstance(message, Clones):
+        elif name == "clones":
             value = [asdict(clone) for clone in value]
         fields[name] = value
     return fields
@@ -482,6 +488,7 @@ def _decode_clone(frame: Fields) -> Clone:
         branch=frame.text("branch"),
         work=frame.text("work"),
         in_use=frame.flag("in_use"),
+        size_bytes=None if frame.raw("size_bytes") is None else frame.number("size_bytes"),
     )
 
 

@@ -7,6 +7,7 @@ from corral.core.ids import hex_id
 NAME_PART = r"[a-z][a-z0-9-]{0,30}"
 NAME_PATTERN = f"^{NAME_PART}$"
 DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
+CLONES_FOLDER = "clones"
 
 
 def is_name(text: str) -> bool:

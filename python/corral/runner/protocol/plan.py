@@ -109,6 +109,7 @@ class AcpPlan:
     shared_memory: bool | None = None
     voice: VoicePlan = VoicePlan()
     auto_continue: bool = False
+    clones_directory: Path | None = None  # by default, a folder beside the channels
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan

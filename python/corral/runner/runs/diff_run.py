@@ -129,10 +129,11 @@ class DiffRun(TaskRun):
         base = await choose_base(tree, read_start(workplace.channel, tree), workplace.base_branch)
         commits = await tree.list_commits(base.commit)
         changes = await tree.list_changes(base.commit)
-        if not workplace.is_private and workplace.channels.is_relative_to(tree.top):
-            # The conversations' own folders are inside this repository, and are not its work.
-            foreign = f"{workplace.channels.relative_to(tree.top)}/"
-            changes = [change for change in changes if not change.path.startswith(foreign)]
+        for folder in workplace.private_folders:
+            if not workplace.is_private and folder.is_relative_to(tree.top):
+                # The conversations' own folders are inside this repository, and are not its work.
+                foreign = f"{folder.relative_to(tree.top)}/"
+                changes = [change for change in changes if not change.path.startswith(foreign)]
         other_work = await describe_other_work(tree, self._quote)
         if needs_work and not (commits or changes or other_work):
             return False

@@ -69,6 +69,7 @@ OF_SESSION: Final = (
 PROJECT: Final = Record[Project]("project")
 LINEAGE: Final = Record[SessionId]("lineage")  # the first conversation that this one replaces
 CLONE_DESCRIPTION: Final = Record[dict[str, str]]("clone-description")  # until a reply has it
+SHORT_CLONE: Final = Record[Name]("short-clone")  # the project, if its clone has a short path
 LOCKS: Final = Record[dict[str, str]]("locks")  # a mode, by the person who has locked it
 UPLOADS: Final = Record[Mapping[str, tuple[int, int, str]]]("uploads")  # time, size and digest
 SCHEDULES: Final = Record[str]("schedules")  # the tool's requests, as JSON lines
@@ -80,7 +81,7 @@ HOME: Final = Record[Name]("home")
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
-    *(CHAT, HANDOFF, LENT, HOME),
+    *(CHAT, HANDOFF, LENT, HOME, SHORT_CLONE),
 )
 
 STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction

@@ -33,6 +33,7 @@ class Runner:
     def __init__(self, folder):
         self.folder = folder
         self.channels = folder / "channels"
+        self.clones = None
         self.sandbox = None
         self.has_desk = False
         self.store = RecordStore(folder / "runs")
@@ -67,7 +68,7 @@ class Runner:
             "CONTINUE": str(self.folder / "continue"),
         }
         inheritance = Inheritance(inherited, env_files, directory=directory, sandbox=self.sandbox)
-        plans = build_plans(config, inheritance.variables)
+        plans = build_plans(config, inheritance.variables, clones=self.clones)
         self.list_missing = lambda: [one.check for one in find_missing(plans.values(), inheritance)]
         self._starter = Starter(
             AGENT, plans, self.store, processes.boot_id(), None, self.channels, inheritance

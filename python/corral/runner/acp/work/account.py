@@ -79,7 +79,7 @@ class WorkAccount:
         on_change: Callable[[], None] = lambda: None,
     ) -> None:
         self._secrets = secrets or Secrets({})
-        self._cwd = cwd
+        self.cwd = cwd
         self._has_died = has_died
         self._on_change = on_change
         self.vendor = Vendor()
@@ -336,7 +336,7 @@ class WorkAccount:
         call = self._open_calls.get(call_id)
         if call is None or kind not in ("tool_call", "tool_call_update"):
             return None
-        call.facts |= tool_calls.summarise(update, self._cwd, self._secrets)
+        call.facts |= tool_calls.summarise(update, self.cwd, self._secrets)
         if call.runs_command:
             self._note_command(call, tool_calls.read_command(update))
         if is_new and call.runs_command:
@@ -618,7 +618,7 @@ class WorkAccount:
         return item
 
     def _summarise(self, text: str) -> str:
-        return tool_calls.summarise({"title": text}, self._cwd, self._secrets).get("title", "")
+        return tool_calls.summarise({"title": text}, self.cwd, self._secrets).get("title", "")
 
     def _review(self, grace_s: float) -> None:
         if self._is_frozen:

@@ -170,7 +170,7 @@ class WorkLog:
         self.latest = ""
         self.has_progress = False  # a call has ended since the last prompt was sent
         self._secrets = secrets
-        self._cwd = cwd
+        self.cwd = cwd
         self._calls: deque[Call] = deque(maxlen=CALLS_KEPT_MAX)
         self._open: dict[str, Call] = {}  # by id
         self._store: WorkStore | None = None
@@ -387,7 +387,7 @@ class WorkLog:
 
     def _merge(self, key: str, fields: Mapping[str, Any], *, may_be_new: bool) -> Call:
         """Some models give every call the same id, so another subject can mean another call."""
-        facts = tool_calls.summarise(fields, self._cwd, self._secrets)
+        facts = tool_calls.summarise(fields, self.cwd, self._secrets)
         call = self._open.get(key)
         if call is None or (may_be_new and Call(facts).describe() != call.describe()):
             call = Call({}, id=key)
