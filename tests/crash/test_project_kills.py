@@ -11,7 +11,8 @@ from tests.harness.agents.lab import write_script
 from tests.harness.armed import alive
 from tests.harness.inbound.boundaries import FETCHED, HANDED_OVER, PROJECTS
 
-INSPECT = "sh cat report.md; git status --porcelain; ls -A .. | grep -c 'shop\\|temporary'"
+COUNT = "ls -A ../../checkouts-*/* | grep -c 'shop\\|temporary'"
+INSPECT = f"sh cat report.md; git status --porcelain; {COUNT}"
 
 
 async def test_the_runner_dies_at_every_point(tmp_path):

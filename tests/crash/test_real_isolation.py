@@ -13,11 +13,12 @@ import pytest
 
 from corral.local.servers.wait import until
 from corral.runner.vendors.providers import PROVIDERS
+from tests.contract.agents import create_repository
 from tests.contract.local.kit import WAIT_S
 from tests.crash.test_real_private_home import run_script, set_up_account, start_sshd
 from tests.crash.test_real_sandbox import open_shell
 from tests.crash.test_real_work import call
-from tests.harness.agents.lab import MODEL_PORT, AgentLab, system_tool, write
+from tests.harness.agents.lab import MODEL_PORT, AgentLab, system_tool, write, write_script
 from tests.harness.replication import certificates
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(600)]
@@ -170,3 +171,32 @@ def test_opencode_uses_its_keys_provider_or_asks_for_a_model(lab, flag):
         say(lab, shell, "!model anthropic/claude-opus-5")
         assert "chosen" in say(lab, shell, "SAY{{chosen}}")
         assert lab.last_model() == "claude-opus-5"
+
+
+@pytest.mark.parametrize("flag", ["--isolate", "--no-sandbox"])
+@pytest.mark.parametrize(
+    ("agent", "variable"), [("claude", "ANTHROPIC_API_KEY"), ("codex", "OPENAI_API_KEY")]
+)
+def test_commands_get_the_projects_node_and_the_agent_keeps_its_own(lab, agent, variable, flag):
+    base = lab.home / "up"
+    write_script(lab.home / "shop/tools/node", "echo $COLOUR")
+    create_repository(lab.home / "shop")
+    script = lab.home / "shop/env.sh"
+    write(script, "echo Welcome; export COLOUR=teal PATH=$PWD/tools:$PATH")
+    project = 'projects.shop = { path = "~/shop", environment_script = "env.sh" }'
+    write(base / "corral.toml", f'[agents.scout]\npreset = "{agent}"\n{project}\n')
+    options = list_options(lab, variable)
+    if flag == "--no-sandbox":
+        options[-1] = "--env=SCRIPTED_API_KEY"
+    shell = open_shell(lab)
+    with shell.up(flag, *options):
+        say(lab, shell, "!project shop")
+        run(lab, shell, "node >seen")
+        assert [file.read_text() for file in base.glob("clones/*/seen")] == ["teal\n"]
+        script.write_text("echo no lockfile; false")
+        assert "started without it" in say(lab, shell, "hello")
+
+        def has_cause():
+            return "no lockfile" in shell.run("doctor", f"--dir={base}").stdout
+
+        until(has_cause, WAIT_S, "the doctor's warning")

@@ -122,7 +122,7 @@ class Night:
 
     async def reach_step(self, name):
         def find_gate():
-            logs = self.base.glob("agents/**/checkouts-scout/a2a/*/steps")
+            logs = self.base.glob("clones/*/steps")
             return next((log.with_name(f"{name}.go") for log in logs if name in lines(log)), None)
 
         return await self.wait_for(find_gate, name)

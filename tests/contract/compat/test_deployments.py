@@ -21,6 +21,7 @@ from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import left_behind
 from tests import suites
+from tests.contract.agents import create_repository
 from tests.contract.compat.releases import NEWEST, extract_release, list_since, mark_newest
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_account import BOT, accept_chat, alice, ask, bot, server
@@ -28,6 +29,7 @@ from tests.contract.local.test_chat_agent import completion, model_api
 from tests.harness.agents.lab import write
 from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
 from tests.lint.repository import ROOT
+from tests.unit.runner.turns.conftest import STUB
 from tests.unit.runner.turns.test_handoff import CLAUDE
 
 __all__ = ["alice", "bot", "server"]  # fixtures
@@ -295,3 +297,25 @@ def test_an_edited_sources_file_and_a_waiting_redis_entry_are_kept(shell):
     with shell.up():
         wait.until(lambda: "desserts" in shell.printed, WAIT_S, "the reply")
     assert json.loads(file.read_text()) == edited
+
+
+@pytest.mark.parametrize("release", ["0.8"])
+@pytest.mark.parametrize("flag", ["--isolate", "--no-sandbox"])
+def test_a_short_clone_survives_a_restore_elsewhere_and_a_rollback(release, shell, flag):
+    upgrade(installed := shell)
+    old, new, backup = (str(shell.folder / name) for name in ("old", "new", "backup"))
+    # A sandbox refuses links in the working directory, so the deployment must be outside it.
+    shell = Shell(installed.folder / "work", installed.env)
+    shell.folder.mkdir()
+    create_repository(shell.folder / "shop", notes="text")
+    with shell.up("--dir", old, flag, "--project=shop=shop", "--save", "--acp", "--", *STUB):
+        reply = shell.run("say", "--dir", old, "!project shop sh echo heron >work; pwd").stdout
+        assert re.search(rf"{old}/clones/\w{{8}}$", reply)
+        assert " MiB" in shell.run("clones", "--dir", old, "--sizes").stdout
+        shell.run("backup", "--dir", old, backup)
+    shutil.rmtree(old)
+    shell.run("restore", "--dir", new, backup)
+    roll_back(installed, release)
+    with shell.up("--dir", new):
+        assert "heron" in shell.run("say", "--dir", new, "sh cat work").stdout
+        assert "1 uncommitted" in shell.run("clones", "--dir", new).stdout

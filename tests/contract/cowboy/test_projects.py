@@ -161,7 +161,7 @@ async def test_a_checkout_without_work_makes_room_and_comes_back_on_its_branch(t
         await first.answer(question, "no")
         assert (await second.say("sh cat report.md")).content.endswith(b"\n\nold")
         assert len(list(directory.parent.glob("[!.]*"))) == 1
-        assert not list(directory.parent.glob(".temporary*"))
+        assert not list(directory.parents[1].glob("checkouts-*/*/.temporary*"))
         reply = await first.say("sh cat report.md")
         assert reply.content.endswith(b"This is a new clone of the project.)\n\npushed")
         assert await read_directory(first) == directory

@@ -54,7 +54,7 @@ with subtest("the clone is the agent's own, with the source's remote"):
     reply = run_in("shop", "test $(umask) = 0077")
     assert "in its own clone" in reply, reply
     assert machine.succeed(f"cat {CHECKOUTS}/shop-*/report.md") == "old\n"
-    assert machine.succeed(f"find {CHECKOUTS} -user ann") == ""
+    assert machine.succeed(f"find -L {CHECKOUTS} -user ann") == ""
     machine.succeed(f"grep -F https://127.0.0.1:1/shop.git {CHECKOUTS}/shop-*/.git/config")
     assert machine.succeed(SNAPSHOT) == before
 
