@@ -27,6 +27,7 @@ from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.environment import Inheritance
 from corral.runner.network.hosts import Host
+from corral.runner.protocol.names import CLONES_FOLDER
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.rehearsal.checks import Report, run_checks
 from corral.runner.rehearsal.results import Need, Remedy
@@ -86,7 +87,9 @@ def _build_setup(
     side = configuration.directory
     if configuration.description.bridge is not None:
         side /= "agents"
-    plans = build_plans(_read_sources(name, agent, side), _read_variables(agent, stored))
+    sources = _read_sources(name, agent, side)
+    clones = configuration.directory / CLONES_FOLDER
+    plans = build_plans(sources, _read_variables(agent, stored), clones=clones)
     plan = plans.get(topology.CHAT_SOURCE)
     if not isinstance(plan, AcpPlan) or project not in plan.projects:
         names = ", ".join(agent.runner.get("projects", ())) or "none"
