@@ -1,0 +1,1 @@
+"""Pushes and pull requests with a token that the agent never holds."""

@@ -1,0 +1,70 @@
+"""A conversation's durable record of its pushes and pull requests, which no sandbox sees.
+
+Proxies append JSON lines, and the runner reads them. Nobody takes a lock, because a paused proxy
+would keep it. An intent that no result follows has an unknown outcome.
+"""
+
+import contextlib
+import json
+import os
+from enum import StrEnum
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from corral.core.files import sync_folder
+
+READ_MAX_BYTES: Final = 1024 * 1024  # of the newest entries
+
+
+class Step(StrEnum):
+    PUSHING = "pushing"
+    PUSHED = "pushed"
+    PUSH_FAILED = "push_failed"  # the server has said so, or was not reached
+    PUSH_REFUSED = "push_refused"  # by the proxy
+    OPENING = "opening"
+    OPENED = "opened"
+    OPEN_FAILED = "open_failed"
+
+
+class Entry(NamedTuple):
+    """One step on one branch, whose name lacks `refs/heads/`."""
+
+    step: Step
+    branch: str = ""  # a refusal needs none
+    commit: str = ""  # of a push; only zeros for a deletion
+    url: str = ""  # of the pull request that was opened or updated
+
+
+def record_intent(journal: str | Path, *entries: Entry) -> None:
+    """Append and flush. Raises `OSError`, and then nothing may be sent to the server."""
+    # The first newline ends a line that a full disk has cut.
+    lines = "".join(f"\n{json.dumps(entry)}\n" for entry in entries).encode()
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    with os.fdopen(os.open(journal, flags, 0o600), "ab") as file:
+        file.write(lines)
+        file.flush()
+        os.fsync(file.fileno())
+    sync_folder(Path(journal).parent)
+
+
+def record_result(journal: str | Path, *entries: Entry) -> None:
+    """Append what is certain. If the disk refuses, the runner asks the server."""
+    with contextlib.suppress(OSError):
+        record_intent(journal, *entries)
+
+
+def read_entries(journal: str | Path, start: int = 0) -> tuple[list[Entry], int]:
+    """Return the whole entries from the offset `start`, and the offset after them."""
+    try:
+        with Path(journal).open("rb") as file:
+            start = max(start, file.seek(0, os.SEEK_END) - READ_MAX_BYTES)
+            file.seek(start)
+            lines, newline, _ = file.read(READ_MAX_BYTES).rpartition(b"\n")
+    except OSError:
+        return [], start
+    entries = []
+    for line in lines.splitlines():
+        with contextlib.suppress(ValueError, TypeError):
+            step, *texts = json.loads(line)
+            entries.append(Entry(Step(step), *map(str, texts)))
+    return entries, start + len(lines) + len(newline)
