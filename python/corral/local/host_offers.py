@@ -1,7 +1,5 @@
 """After `corral sandbox`, list the refused hosts, and offer to allow each."""
 
-import contextlib
-import socket
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
@@ -12,9 +10,9 @@ from corral.core.http.proxies import find_proxy
 from corral.local import terminal
 from corral.local.config.file import add_allowed_hosts
 from corral.local.servers.redis import write_private
-from corral.runner.network.hosts import Host, is_public, parse_entries
+from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.network.plan import NetworkPlan
-from corral.runner.network.policy import resolve_host
+from corral.runner.network.policy import is_private, resolve_host
 from corral.runner.sandbox.confinement import SandboxPlan
 
 OFFERS_MAX: Final = 30
@@ -66,17 +64,7 @@ def find_objection(host: Host, network: NetworkPlan) -> str:
     addresses = resolve_host(host)
     if not (addresses or find_proxy(f"https://{host.authority}")):
         return "has no address"
-    if not all(map(is_public, addresses)):
-        return "has a private address"
-    return "is this machine" if any(map(_is_own, addresses)) else ""
-
-
-def _is_own(address: str) -> bool:
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with contextlib.suppress(OSError), socket.socket(family) as probe:
-        probe.bind((address, 0))
-        return True
-    return False
+    return "has a private address, or this machine's" if any(map(is_private, addresses)) else ""
 
 
 def _save_hosts(stored: Path, hosts: Sequence[str]) -> None:

@@ -12,6 +12,7 @@ from corral.local.stack.mode import Mode
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.network.hosts import Host, parse_hosts
 from corral.runner.network.refusals import append_refusal
+from corral.runner.network.relays import assign_addresses
 from tests.harness.agents.lab import write
 from tests.unit.local.test_sandbox import configure as configure  # noqa: PLC0414
 from tests.unit.runner.turns.test_clones import run_script
@@ -73,6 +74,7 @@ def test_only_remotes_that_no_agent_can_write_are_allowed(start, tmp_path, capsy
     projects = "--project=a=clone --shared-project=b=~/shared --project=c=~/including"
     agent = start(f"--isolate {projects} --mcp-config=~/mcp.json --acp -- cat")
     assert agent.sandbox_plan.network.hosts == ("mcp.test:8443", "fork.test:2222", "clone.test")
+    assert list(assign_addresses(agent.sandbox_plan.network)) == [Host("clone.test")]
     assert "does not get shared.test" in capsys.readouterr().err
 
 
@@ -159,6 +161,9 @@ def test_a_yes_outlasts_ctrl_c_and_the_flags_of_later_starts(start, monkeypatch,
 
 
 def test_the_start_names_a_port_that_cannot_be_relayed(start, tmp_path, capsys):
-    agent = start("--isolate --allow-host=localhost:22 --model-url=http://localhost --model=a")
+    agent = start("--isolate --allow-host=*.db.test:5432 --allow-host=a.test:3000 -- cat")
     isolation.announce_limits("scout", agent, tmp_path / "up")
-    assert "\n  localhost:80 cannot have that port inside" in capsys.readouterr().err
+    printed = capsys.readouterr().err
+    assert "Only tools that use the proxy reach *.db.test:5432." in printed
+    assert "a.test:3000 has that port inside" in printed
+    assert "proxy_only" not in agent.sandbox_plan.format_json()

@@ -19,8 +19,8 @@ from corral.local.config import git_servers, key_copies
 from corral.local.notes import print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
-from corral.runner.network import apis, launch, refusals
-from corral.runner.network.hosts import Host, parse_entries, parse_url
+from corral.runner.network import apis, launch, refusals, relays
+from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries, parse_url
 from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
 from corral.runner.replies.redaction import LOGIN_FILES, Secrets
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
@@ -35,16 +35,21 @@ def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> Own
     """`plans` are those of all sandboxes in the deployment."""
     plan = agent.plan_sandbox()
     variables = agent.collect_variables()
-    hosts = parse_entries(agent.allowed_hosts)
+    listed = parse_entries(agent.allowed_hosts)
+    hosts = listed.copy()
     for server in agent.runner.get("mcp_servers", {}).values():
         if host := parse_url(server.get("url") or ""):
             hosts.append(host)
     hosts += _list_git_servers(name, agent, plans)
+    # git and MCP clients use the proxy, and a relay would take the port from the agent's servers.
+    derived = [host for host in hosts if host not in listed and not host.is_localhost]
+    proxy_only = [host for host in derived if host.port >= launch.UNPRIVILEGED_PORT_MIN]
     network = NetworkPlan(
         records=plan.home,
         hosts=tuple(map(str, dict.fromkeys(hosts))),
         provider=find_command_vendor(agent.runner["command"]).provider,
         may_ask=agent.ask_for_hosts and agent.runner.get("permissions") != "deny",
+        proxy_only=tuple(map(str, proxy_only)),
     )
     with contextlib.suppress(CorralError):  # the agent's own check reports it
         closed = apis.find_reach(network, agent.runner["command"], variables).closed
@@ -93,11 +98,7 @@ def announce_limits(
         lines.append(f"{endpoint.variable} stays outside, and goes only to {host}.")
     closed = [host for host in parse_entries(plan.network.hosts) if host.is_listed(reach.closed)]
     lines += [f"{host} stays closed, because it would accept any other key." for host in closed]
-    lines += [
-        f"{host} cannot have that port inside, so only ssh and clients without NO_PROXY reach it."
-        for host in reach.allowed
-        if host.is_localhost and not launch.can_keep_port(host)
-    ]
+    lines += _describe_relays(plan.network, reach)
     warnings = []
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
@@ -109,6 +110,15 @@ def announce_limits(
         warnings.append(f"It can still read: {'; '.join(readable)}.")
     briefing = briefing or Briefing()
     briefing.explain(f"{name} is isolated", lines, warnings)
+
+
+def _describe_relays(network: NetworkPlan, reach: apis.Reach) -> Iterator[str]:
+    for host in reach.allowed:
+        if host.port != HTTPS_PORT and not relays.can_relay(host):
+            yield f"Only tools that use the proxy reach {host}. For others, allow an exact name."
+    for host in relays.assign_addresses(network):
+        if host.port >= launch.UNPRIVILEGED_PORT_MIN:
+            yield f"{host} has that port inside, so its own servers can bind it only on localhost."
 
 
 def _list_readable_secrets(

@@ -20,7 +20,7 @@ from corral.core.http.proxies import find_proxy
 from corral.runner.network.hosts import Host, parse_url
 from corral.runner.network.policy import Policy, ProxyError
 from corral.runner.network.spec import Route
-from corral.runner.network.tunnels import CONNECT_TIMEOUT_S
+from corral.runner.network.tunnels import CONNECT_TIMEOUT_S, NEXT_ADDRESS_S
 
 ERROR_MAX_BYTES: Final = 1024 * 1024
 HEADER_MAX_BYTES: Final = 16 * 1024
@@ -51,7 +51,6 @@ class Forwarder:
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
             request_class=client.VerifiedRequest,
-            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
         )
@@ -125,8 +124,11 @@ class Forwarder:
         path = URL(target, encoded=True).raw_path_qs
         for name in [host.name] if proxy else addresses:
             url = f"http://{Host(name, host.port).authority}{path}"
-            with contextlib.suppress(aiohttp.ClientConnectorError):  # so nothing was sent
-                async with await self._send(request, url, headers, proxy) as response:
+            wait_s = CONNECT_TIMEOUT_S if proxy or name == addresses[-1] else NEXT_ADDRESS_S
+            # After these errors, nothing was sent.
+            with contextlib.suppress(aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
+                response = await self._send(request, url, headers, proxy, connect_s=wait_s)
+                async with response:
                     return await _stream(request, response, _copy_headers(response.headers))
         raise ProxyError(HTTPStatus.BAD_GATEWAY, "Host unreachable")
 
@@ -138,6 +140,7 @@ class Forwarder:
         proxy: str | None,
         *,
         decodes: bool = False,
+        connect_s: float = CONNECT_TIMEOUT_S,
     ) -> aiohttp.ClientResponse:
         if request.transport and request.headers.get("Expect", "").lower() == "100-continue":
             request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -147,6 +150,7 @@ class Forwarder:
             headers=headers,
             data=request.content.iter_any() if request.body_exists else None,
             proxy=proxy,
+            timeout=aiohttp.ClientTimeout(connect=connect_s),
             allow_redirects=False,
             auto_decompress=decodes,
         )

@@ -96,14 +96,18 @@ def parse_url(url: str) -> Host | None:
         return None
 
 
-def is_public(text: str) -> bool:
+def parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     """An IPv6 address that stands for an IPv4 address counts as that one."""
     address = ipaddress.ip_address(text)
-    if isinstance(address, ipaddress.IPv6Address):
-        if address.is_site_local:
-            return False
-        if address in _NAT64:
-            address = ipaddress.IPv4Address(address.packed[-4:])
-        else:
-            address = address.ipv4_mapped or address.sixtofour or address
+    if isinstance(address, ipaddress.IPv4Address):
+        return address
+    if address in _NAT64:
+        return ipaddress.IPv4Address(address.packed[-4:])
+    return address.ipv4_mapped or address.sixtofour or address
+
+
+def is_public(text: str) -> bool:
+    address = parse_address(text)
+    if isinstance(address, ipaddress.IPv6Address) and address.is_site_local:
+        return False
     return address.is_global and not (address.is_multicast or address.is_reserved)

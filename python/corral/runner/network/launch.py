@@ -19,7 +19,8 @@ from corral.runner.network.plan import (
     Egress,
     NetworkPlan,
 )
-from corral.runner.network.spec import SPEC_VARIABLE, Route, Spec
+from corral.runner.network.relays import plan_relays
+from corral.runner.network.spec import SPEC_VARIABLE, Relay, Route, Spec
 from corral.runner.python_command import build_python_command
 from corral.runner.vendors.providers import PROVIDERS, Endpoint
 from corral.runner.vendors.registry import VENDORS
@@ -47,8 +48,8 @@ def isolate_command(
         return [*prefix, *command], inside
 
     keyed = reach.keyed if egress.uses_keys else []
-    relays = {host.port: host for host in reach.allowed if can_keep_port(host)}
-    routes = _plan_routes(keyed, variables, taken=set(relays))
+    relays = plan_relays(plan, reach.allowed)
+    routes = _plan_routes(keyed, variables, taken={host.port for host in relays})
     command = _direct_to_routes(routes, command, inside)
     inside |= _describe_proxy(inside)
     if egress.uses_keys:
@@ -58,7 +59,7 @@ def isolate_command(
     logs = [plan.records.with_suffix(REFUSALS_SUFFIX), egress.refused]
     spec = Spec(
         port=PROXY_PORT,
-        relays=[str(host) for host in relays.values()],
+        relays=[Relay(address=relays[host], port=host.port, name=host.name) for host in relays],
         routes=routes,
         allowed=[str(host) for host in reach.allowed],
         closed=[str(host) for host in reach.closed],
@@ -73,7 +74,7 @@ def isolate_command(
 
 
 def can_keep_port(host: Host) -> bool:
-    """Whether the sandbox can have this server on the same port of its own loopback."""
+    """Whether this server is sure to get the same port on the sandbox's loopback."""
     return host.is_localhost and host.port >= UNPRIVILEGED_PORT_MIN and host.port != PROXY_PORT
 
 

@@ -1,33 +1,35 @@
-"""The first program in an isolated sandbox. It passes listening sockets out, and runs the agent.
+"""The first program in an isolated sandbox. It passes sockets out, and runs the agent.
 
 It is a script, and imports nothing of Corral.
 """
 
+import contextlib
 import os
 import signal
 import socket
 import sys
 
-VARIABLE = "CORRAL_LISTENERS"  # the descriptor that leads to the proxy, and then the ports
-BACKLOG = 1024
+VARIABLE = "CORRAL_LISTENERS"  # the descriptor that leads to the proxy, and how many it needs
 
 
-def open_listeners(port: int) -> list[int]:
-    """Return descriptors for both addresses of localhost. The agent does not inherit them."""
-    ipv4 = socket.create_server(("127.0.0.1", port), backlog=BACKLOG)
-    try:
-        ipv6 = socket.create_server(("::1", port), family=socket.AF_INET6, backlog=BACKLOG)
-    except OSError:  # the kernel has no IPv6
-        return [ipv4.detach()]
-    return [ipv4.detach(), ipv6.detach()]
+def send_sockets(proxy: socket.socket) -> None:
+    """Send one for IPv4 and, if the kernel has that, one for IPv6."""
+    sockets = [socket.socket()]
+    with contextlib.suppress(OSError):
+        sockets.append(socket.socket(socket.AF_INET6))
+    socket.send_fds(proxy, [b"."], [one.fileno() for one in sockets])
+    for one in sockets:
+        one.close()
 
 
 def main() -> None:
-    descriptor, *ports = map(int, os.environ.pop(VARIABLE).split())
+    descriptor, count = map(int, os.environ.pop(VARIABLE).split())
     try:
         with socket.socket(fileno=descriptor) as proxy:
-            for port in ports:
-                socket.send_fds(proxy, [b"."], open_listeners(port))
+            for _ in range(count):
+                send_sockets(proxy)
+            if not proxy.recv(1):  # which says that it listens
+                sys.exit("sandbox: its proxy has ended")
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
             signal.signal(number, signal.SIG_DFL)
         os.execvp(sys.argv[1], sys.argv[1:])

@@ -22,6 +22,7 @@ class NetworkPlan:
     provider: str = ""  # to which the agent can log in
     may_ask: bool = True
     uses_login: bool = True  # only the owner's home has it
+    proxy_only: tuple[str, ...] = ()  # those of `hosts` that get no address inside
 
 
 class Egress(NamedTuple):

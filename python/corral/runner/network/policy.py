@@ -1,6 +1,8 @@
 """Decide whether a sandbox may reach a host, and at which addresses."""
 
 import asyncio
+import errno
+import itertools
 import json
 import socket
 from http import HTTPStatus
@@ -16,6 +18,7 @@ from corral.runner.network.spec import Spec
 NOT_ALLOWED: Final = "Host not allowed in this sandbox"
 CLOSED: Final = "Model provider reachable only through its base URL"
 PRIVATE: Final = "Private address, which only the operator can allow"
+_EXHAUSTED: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
 class ProxyError(Exception):
@@ -54,9 +57,9 @@ class Policy:
         addresses = await asyncio.to_thread(resolve_host, host)
         if not (addresses or (proxy and host.is_domain)):  # often only that proxy has public DNS
             raise ProxyError(HTTPStatus.BAD_GATEWAY, "Host name not found")
-        if not (is_exact or all(map(hosts.is_public, addresses))):
+        if not is_exact and any(map(is_private, addresses)):
             self._refuse(host, PRIVATE)
-        return Destination(host, addresses, proxy)
+        return Destination(host, _alternate_families(addresses), proxy)
 
     def _read_granted(self) -> list[Host]:
         try:
@@ -68,6 +71,35 @@ class Policy:
         for log in self._spec["logs"]:
             refusals.append_refusal(Path(log), host)
         raise ProxyError(HTTPStatus.FORBIDDEN, reason)
+
+
+def is_private(text: str) -> bool:
+    """Whether an address is not public, or is this machine's. Raises `OSError`.
+
+    Connecting a UDP socket sends nothing. Binding alone succeeds anywhere with `ip_nonlocal_bind`.
+    """
+    if not hosts.is_public(text):
+        return True
+    address = str(hosts.parse_address(text))
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            if family == socket.AF_INET:  # Linux never chooses a secondary address as the source
+                probe.bind((address, 0))
+            probe.connect((address, hosts.HTTPS_PORT))
+            return bool(probe.getsockname()[0] == probe.getpeername()[0])
+    except OSError as error:
+        if error.errno in _EXHAUSTED:
+            raise
+        return False
+
+
+def _alternate_families(addresses: list[str]) -> list[str]:
+    """A dead family then costs one attempt at most. That is usually IPv6, so IPv4 comes first."""
+    ipv4 = [address for address in addresses if ":" not in address]
+    ipv6 = [address for address in addresses if ":" in address]
+    mixed = itertools.chain.from_iterable(itertools.zip_longest(ipv4, ipv6))
+    return [address for address in mixed if address]
 
 
 def resolve_host(host: Host) -> list[str]:

@@ -10,9 +10,9 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from corral.runner.network import tunnels
-from corral.runner.network.hosts import parse_entries
+from corral.runner.network.hosts import Host
 from corral.runner.network.policy import Policy, ProxyError
-from corral.runner.network.spec import Spec
+from corral.runner.network.spec import LOOPBACK, Spec
 
 if TYPE_CHECKING:
     from corral.runner.network.forwarding import Forwarder
@@ -31,7 +31,10 @@ class _Proxy:
     def __init__(self, spec: Spec) -> None:
         self._spec = spec
         self._policy = Policy(spec)
-        self._relays = {host.port: host for host in parse_entries(spec["relays"])}
+        self._relays = {
+            (relay["address"], relay["port"]): Host(relay["name"], relay["port"])
+            for relay in spec["relays"]
+        }
         self._forwarder: Forwarder | None = None
 
     async def serve(self, listeners: Sequence[socket.socket]) -> None:
@@ -46,7 +49,8 @@ class _Proxy:
 
     async def _accept(self, listener: socket.socket) -> None:
         listener.setblocking(False)
-        port = listener.getsockname()[1]
+        address, port, *_ = listener.getsockname()
+        endpoint = (LOOPBACK if address == "::1" else address, port)
         tasks: dict[socket.socket, asyncio.Task[None]] = {}
         while True:
             try:
@@ -56,14 +60,16 @@ class _Proxy:
                 continue
             tasks = {other: task for other, task in tasks.items() if other.fileno() >= 0}
             if len(tasks) < CONNECTIONS_MAX:
-                tasks[connection] = asyncio.create_task(self._serve_connection(port, connection))
+                tasks[connection] = asyncio.create_task(
+                    self._serve_connection(endpoint, connection)
+                )
             else:
                 with connection, contextlib.suppress(OSError):
                     connection.send(tunnels.format_error(_FULL))
 
-    async def _serve_connection(self, port: int, connection: socket.socket) -> None:
-        routes = [route for route in self._spec["routes"] if route["port"] == port]
-        relay = self._relays.get(port)
+    async def _serve_connection(self, endpoint: tuple[str, int], connection: socket.socket) -> None:
+        routes = [route for route in self._spec["routes"] if (LOOPBACK, route["port"]) == endpoint]
+        relay = self._relays.get(endpoint)
         try:
             if not routes and (relay or await _peek(connection) == b"C"):  # as in CONNECT
                 await tunnels.serve_tunnel(self._policy, connection, relay)

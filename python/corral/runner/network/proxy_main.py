@@ -12,33 +12,33 @@ import threading
 
 from corral.core.imports import hide_ca_bundle
 from corral.runner.network import listeners
-from corral.runner.network.spec import SPEC_VARIABLE, Spec
+from corral.runner.network.binding import bind_listeners
+from corral.runner.network.spec import LOOPBACK, SPEC_VARIABLE, Spec
 
 
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     spec: Spec = json.loads(os.environ.pop(SPEC_VARIABLE))
     ports = {spec["port"], *(route["port"] for route in spec["routes"])}
-    ports |= {int(relay.rpartition(":")[2]) for relay in spec["relays"]}
+    endpoints = {(LOOPBACK, port) for port in ports}
+    endpoints |= {(relay["address"], relay["port"]) for relay in spec["relays"]}
     ours, theirs = socket.socketpair()
     with theirs:
         theirs.set_inheritable(True)
-        os.environ[listeners.VARIABLE] = " ".join(map(str, (theirs.fileno(), *ports)))
+        os.environ[listeners.VARIABLE] = f"{theirs.fileno()} {len(endpoints)}"
         pid = os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)
     waiter = threading.Thread(target=_exit_with, args=(pid,), daemon=True)
     waiter.start()
     _detach(spec)
+    try:
+        with ours:
+            sockets = bind_listeners(ours, endpoints)
+    except ConnectionError:  # the sandbox has failed, and says why
+        waiter.join()
+        return
     if spec["routes"]:
-        _import_forwarder()  # while the sandbox starts
-
-    sockets = []
-    with ours:
-        for _ in ports:
-            descriptors = socket.recv_fds(ours, 1, 2)[1]
-            if not descriptors:  # the sandbox has failed, and says why
-                waiter.join()
-            sockets += [socket.socket(fileno=descriptor) for descriptor in descriptors]
-    if not spec["routes"]:  # many commands never connect, and need not pay for the import
+        _import_forwarder()  # while the agent starts
+    else:  # many commands never connect, and need not pay for the import
         select.select(sockets, [], [])
     from corral.runner.network.proxy import run_proxy
 

@@ -3,6 +3,7 @@
 from typing import Final, TypedDict
 
 SPEC_VARIABLE: Final = "CORRAL_PROXY_SPEC"
+LOOPBACK: Final = "127.0.0.1"
 
 
 class Route(TypedDict):
@@ -16,9 +17,17 @@ class Route(TypedDict):
     placeholder: str
 
 
+class Relay(TypedDict):
+    """Connections to `address` and `port` inside go to the same port of the host `name`."""
+
+    address: str
+    port: int
+    name: str
+
+
 class Spec(TypedDict):
     port: int
-    relays: list[str]  # the machine's servers that have the same port inside
+    relays: list[Relay]
     routes: list[Route]
     allowed: list[str]
     closed: list[str]

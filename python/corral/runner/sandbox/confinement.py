@@ -99,6 +99,8 @@ class SandboxPlan:
 
     def format_json(self) -> str:
         fields = {key: value for key, value in asdict(self).items() if value is not None}
+        if self.network and not self.network.proxy_only:  # release 0.8 refuses the key
+            del fields["network"]["proxy_only"]
         return json.dumps(fields, default=os.fspath)
 
 
@@ -273,6 +275,7 @@ class Sandbox:
         if self.plan.network:
             system_files.add_ssh_proxy(layout, self._copies)
             system_files.add_node_preload(layout)
+            system_files.replace_hosts(layout, self._copies, self.plan.network)
         if self.plan.network and grant.egress:
             home = Path(os.path.realpath(self.plan.home))
             imports.silence_agents(self._vendors, home, self._build_bare_prefix(home))

@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Final
 
 from corral.runner import network
-from corral.runner.network.plan import NODE_PRELOAD, PROXY_PORT
+from corral.runner.network import relays
+from corral.runner.network.plan import NODE_PRELOAD, PROXY_PORT, NetworkPlan
 from corral.runner.sandbox.copies import Copies, read_if_possible
 from corral.runner.sandbox.layout import VISIBLE, Access, Layout
 from corral.runner.sandbox.programs import trace_links
 
+HOSTS: Final = Path("/etc/hosts")
 PASSWD: Final = Path("/etc/passwd")
 PROFILES: Final = (Path("/etc/profile"), Path("/usr/etc/profile"))
 RESOLVER: Final = Path("/etc/resolv.conf")
@@ -80,6 +82,16 @@ def add_ssh_proxy(layout: Layout, copies: Copies) -> None:
         if (content := read_if_possible(path)) is not None:
             setting = os.fsencode(f"ProxyCommand {tunnel} %h %p\n")
             layout.overlays[path] = copies.store(setting + content)
+
+
+def replace_hosts(layout: Layout, copies: Copies, plan: NetworkPlan) -> None:
+    """Lead the names of allowed hosts to their relays."""
+    addresses = relays.assign_addresses(plan)
+    if addresses and (content := read_if_possible(HOSTS)) is not None:
+        real, links = trace_links(HOSTS)
+        text = relays.rewrite_hosts_file(os.fsdecode(content), addresses)
+        layout.links |= links
+        layout.overlays[real] = copies.store(os.fsencode(text))
 
 
 def add_node_preload(layout: Layout) -> None:
