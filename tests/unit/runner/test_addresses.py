@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +14,7 @@ from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.network.relays import rewrite_hosts_file
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 
+pytestmark = pytest.mark.skipif(not shutil.which("ip"), reason="needs iproute2")
 OWN = ("192.88.99.1", "192.88.99.2", "2a00::1")  # all count as public; the second is secondary
 MACHINE = """
 ip -batch - <<END
@@ -55,7 +57,7 @@ def run_on_machine(tmp_path):
         (tmp_path / "hosts").write_text("\n".join(["127.0.0.1 localhost", *hosts, ""]))
         without_rights = "setpriv --bounding-set -all,+setfcap"  # which mapping uid 0 needs
         servers = shlex.join([sys.executable, "-ISc", SERVERS])
-        script = f'PATH=$PATH:/usr/sbin {MACHINE} exec {servers} {without_rights} "$@"'
+        script = f'{MACHINE} exec {servers} {without_rights} "$@"'
         argv = ["unshare", "-rnm", "sh", "-ec", script, "sh", *command]
         return subprocess.check_output(argv, cwd=tmp_path, env=variables, text=True)
 

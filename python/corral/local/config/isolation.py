@@ -118,7 +118,7 @@ def _describe_relays(network: NetworkPlan, reach: apis.Reach) -> Iterator[str]:
             yield f"Only tools that use the proxy reach {host}. For others, allow an exact name."
     for host in relays.assign_addresses(network):
         if host.port >= launch.UNPRIVILEGED_PORT_MIN:
-            yield f"{host} has that port inside, so its own servers can bind it only on localhost."
+            yield f"{host} has that port inside, so the agent can bind it only on localhost."
 
 
 def _list_readable_secrets(
