@@ -93,3 +93,22 @@ def test_a_preset_runs_a_tool_from_the_home(agent):
         with shell.up(f"--dir={base}", "--sandbox", "--sandbox-tools", *options):
             shell.run("say", f"--dir={base}", "RUN{{mine}} THEN{{finished}}")
         assert (lab.work / "seen").read_text() == "ran\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("flag", ["--no-sandbox", "--sandbox"])
+def test_codex_keeps_its_path_in_a_login_shell_of_nixos(flag):
+    marker = "__NIXOS_SET_ENVIRONMENT_DONE"
+    with AgentLab() as lab:
+        base = lab.home / "up"
+        for name, content in home_files(str(lab.work)).items():
+            write(base / "homes/scout" / name, content)
+        (lab.home / ".profile").unlink()
+        profile = lab.root / "profile"
+        write(profile, f'[ -n "${marker}" ] || PATH=/usr/bin')
+        subprocess.run(lab.command("mount", "-n", "--bind", profile, "/etc/profile"), check=True)
+        shell = open_shell(lab, "env", f"{marker}=1")
+        options = ["--preset=codex", "--permissions=allow", *(f"--env={n}" for n in ENVIRONMENT)]
+        with shell.up(f"--dir={base}", flag, *options):
+            shell.run("say", f"--dir={base}", "RUN{{printenv PATH >seen}} THEN{{finished}}")
+        assert f"{lab.root}/bin" in (lab.work / "seen").read_text()
