@@ -155,9 +155,7 @@ async def find_ports(stage: Stage, output: str) -> list[Need]:
         for host in filter(can_keep_port, hosts)
     ]
     if not needs and _REFUSED.search(output):
-        text = (
-            "A connection failed. A server on this machine must run, on an allowed port above 1023."
-        )
+        text = "A connection failed. A server on this machine must run, on an allowed port."
         needs.append(Need(text, Remedy.HOST, f"{LOCALHOST}:PORT"))
     return needs[:NAMES_MAX]
 
