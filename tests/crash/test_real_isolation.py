@@ -42,9 +42,16 @@ def start_mocks(lab):
     write(lab.root / "site/page", "served\n")
     run_script(lab, f"mount -n --bind {lab.root}/hosts /etc/hosts", user=())
     servers = [[sys.executable, "-m", "http.server", "-b127.0.0.1", f"-d{lab.root}/site", 8100]]
+    for change in (
+        f"address add {PROVIDER_ADDRESS}/32 dev lo",
+        # A chat cannot grant an address of the machine, so this one is only routed to loopback.
+        f"route add local {REGISTRY_ADDRESS} dev lo src {PROVIDER_ADDRESS} table 100",
+        "rule add lookup 100",
+    ):
+        run_script(lab, f"{system_tool('ip')} {change}", user=())
     for address, port in ((PROVIDER_ADDRESS, MODEL_PORT), (REGISTRY_ADDRESS, 8100)):
-        run_script(lab, f"{system_tool('ip')} address add {address}/32 dev lo", user=())
-        options = f"bind={address},fork,verify=0,cert={tls}/node.crt,key={tls}/node.key"
+        options = f"bind={address},ip-transparent,fork,verify=0"
+        options += f",cert={tls}/node.crt,key={tls}/node.key"
         servers.append(["socat", f"OPENSSL-LISTEN:443,{options}", f"TCP:127.0.0.1:{port}"])
     for server in servers:
         lab.callback(lab.enter_context(subprocess.Popen(lab.command(*server), cwd="/")).kill)
