@@ -258,7 +258,7 @@ class Codex(Agent):
 
     async def run_subagent(self, key, command):
         def report(state):
-            activity = {"agentThreadId": key, "agentPath": "/root/helper", "activityKind": state}
+            activity = {"agentThreadId": key, "agentPath": "helper", "activityKind": state}
             update("tool_call", toolCallId=f"{key}-{state}", status="completed", rawInput=activity)
 
         report("started")
