@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
 PROXY_PORT: Final = 61080  # above Linux's ephemeral ports. The APIs get the following ones.
+FORGE_PORT: Final = PROXY_PORT - 1
 LOGIN_SUFFIX: Final = ".login"  # this file exists once `corral sandbox --login` has succeeded
 REFUSALS_SUFFIX: Final = ".refused"
 NODE_PRELOAD: Final = Path("/run/quiet_proxy.cjs")  # inside the sandbox

@@ -1,6 +1,8 @@
 """What one proxy is told. It holds keys, so it travels in a variable that stays outside."""
 
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
+
+from corral.runner.protocol.forge_route import ForgeRoute
 
 SPEC_VARIABLE: Final = "CORRAL_PROXY_SPEC"
 LOOPBACK: Final = "127.0.0.1"
@@ -35,3 +37,4 @@ class Spec(TypedDict):
     logs: list[str]  # the files that list refusals
     retry_after: str  # see `Egress`
     variables: dict[str, str]  # the operator's own proxy and certificates
+    forge: NotRequired[ForgeRoute]

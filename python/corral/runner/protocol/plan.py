@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from corral.core.ids import digest
 from corral.core.wire.attachments import FIELD_MAX_BYTES
+from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest
 
 DEFAULT_ENVIRONMENT: Mapping[bytes, bytes] = {
@@ -110,6 +111,7 @@ class AcpPlan:
     voice: VoicePlan = VoicePlan()
     auto_continue: bool = False
     clones_directory: Path | None = None  # by default, a folder beside the channels
+    forges: Mapping[str, ForgeRoute] = field(default_factory=dict, repr=False)  # by project
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan

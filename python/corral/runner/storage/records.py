@@ -78,10 +78,11 @@ CHAT: Final = Record[dict[str, str | bool]]("chat")  # a `handoff.switches.ChatR
 HANDOFF: Final = Record[dict[str, Any]]("handoff")  # bookmarks: a `target`, and `earlier` ones
 LENT: Final = Record[SessionId]("lent")  # to a terminal
 HOME: Final = Record[Name]("home")
+FORGE_JOURNAL: Final = Record[str]("forge-journal")  # see `forge.journal`
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
-    *(CHAT, HANDOFF, LENT, HOME, SHORT_CLONE),
+    *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, SHORT_CLONE),
 )
 
 STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction
