@@ -9,7 +9,7 @@ from tests.contract.agents import AgentChannel, create_repository, git, house_wi
 from tests.crash.test_acp_kills import assert_one_reply_each, in_turn
 from tests.harness.agents.lab import write_script
 from tests.harness.armed import alive
-from tests.harness.inbound.boundaries import FETCHED, HANDED_OVER, PROJECTS
+from tests.harness.inbound.boundaries import FETCHED, HANDED_OVER, MOVES, PROJECTS
 
 COUNT = "ls -A ../../checkouts-*/* | grep -c 'shop\\|temporary'"
 INSPECT = f"sh cat report.md; git status --porcelain; {COUNT}"
@@ -64,6 +64,27 @@ async def test_the_runner_dies_during_a_hand_over(tmp_path):
         assert b"keeps the previous one's clone" in reply
         assert reply.endswith(b"changed")
         assert list(house.kills()) == [HANDED_OVER]
+        await assert_one_reply_each(house)
+
+
+@pytest.mark.parametrize("point", MOVES)
+async def test_the_runner_dies_while_a_clone_moves_to_its_new_base(tmp_path, point):
+    source = tmp_path / "shop"
+    projects = {"shop": create_repository(source, report="old\n")}
+    runner = scripted(tmp_path, projects=projects, default_project="shop")
+    commit = "git -c user.name=Ada -c user.email=ada@example.org commit -qam Work"
+    async with house_with(runner, {RUNNER: in_turn([point])}) as house:
+        await house.start()
+        chat = AgentChannel(house)
+        await chat.say(f"sh echo work >report.md; {commit}; git push -q origin HEAD")
+        create_repository(source, report="work\n")
+        create_repository(source, report="later\n")
+        assert (await chat.say("/clear hello")).outcome == "interrupted"
+        reply = (await chat.say(f"{INSPECT}; git push -q && echo pushed")).content
+        assert reply.count(b"The clone now continues from") == 1
+        assert reply.endswith(b"later\n1\npushed")
+        assert b"merged" not in (await chat.say("hello")).content
+        assert list(house.kills()) == [point]
         await assert_one_reply_each(house)
 
 

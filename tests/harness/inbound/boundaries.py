@@ -102,6 +102,7 @@ ACP = (
 PROJECTS = ("runner.acp.cloning", "runner.acp.cloned", "runner.acp.project.chosen")
 FETCHED = "runner.acp.fetched"
 HANDED_OVER = "runner.acp.handed_over"
+MOVES = ("runner.acp.moving", "runner.acp.checked_out", "runner.acp.moved")
 UPLOADING = "runner.acp.uploading"
 # The points of transcription; see tests/contract/cowboy/test_voice.py.
 VOICE = ("runner.audio.transcribed",)
@@ -117,7 +118,7 @@ LATE = (
     "cowboy.post.received",
 )
 ELSEWHERE = frozenset(
-    (*LIVE_SESSION, *ACP, *PROJECTS, FETCHED, HANDED_OVER, UPLOADING, *VOICE, *LATE)
+    (*LIVE_SESSION, *ACP, *PROJECTS, FETCHED, HANDED_OVER, *MOVES, UPLOADING, *VOICE, *LATE)
 )
 
 

@@ -236,10 +236,7 @@ class Conversation:
         self.secrets.reload()
         transcript = self._new_transcript()
         transcript.may_be_quiet = QUIET_REPLY.encode() in request.prompt
-        shown_bytes = self._plan.output.reply_max_bytes // 2 + 1
-        if previous.is_uncollected and (earlier := previous.transcript.read_end(shown_bytes)):
-            transcript.note("The agent finished the previous request with this text.")
-            transcript.add_paragraph(f"{earlier}\n\n---")
+        previous.pass_on_reply(transcript, self._plan.output.reply_max_bytes // 2 + 1)
         collects_own_reply = previous.is_uncollected and previous.asker == request.sender
         if not (request.resumed or collects_own_reply):
             self.schedules.discard()
@@ -468,6 +465,7 @@ class Conversation:
             await self.stopper.end_all()
         await self.processes.end_commands()
         await self.connection.close()
+        await self.workplace.close()
         self.late.close(stopped_because)
         self.report_activity()
         if not self.has_only_commands:  # the channel may have a new process by now
@@ -501,6 +499,7 @@ class Conversation:
         prompt = self.current
         if self._hosts is not None and prompt.is_running:
             self._hosts.end_request(prompt.transcript)
+        self.workplace.end_request(prompt)
         if prompt.is_running and self.closing is None:
             self.late.end_prompt(prompt.transcript)
         # An agent may also report `cancelled` when it stops at a denial, which is a regular end.
@@ -547,6 +546,7 @@ class Conversation:
         if not await self.workplace.apply_order(request, transcript, room, settings.locks.lift):
             return False
         if order.needs_process or not order.calls:
+            await self.workplace.follow_merge(request, transcript, is_warm=True)
             if self.connection.process is None:
                 await room()
                 await self._start_agent(request)
@@ -569,7 +569,7 @@ class Conversation:
         return has_more
 
     async def _start_agent(self, request: PrepareRequest) -> None:
-        await self.workplace.enter(self.prompt_transcript)
+        await self.workplace.prepare_start(request, self.prompt_transcript)
         for note in self.record.load():
             self.workplace.add_note(note)
         if self.record.are_timers_off:

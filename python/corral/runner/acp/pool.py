@@ -204,6 +204,7 @@ class Pool:
     def _create_conversation(self, channel: Channel, request: PrepareRequest) -> Conversation:
         location = self.projects.locate(channel, request)
         workplace = Workplace(self.plan, channel, location, self.projects, self._activity)
+        workplace.is_busy = lambda: self._has_writers(location.directory)
         return Conversation(
             agent=self.agent,
             plan=self.plan,
@@ -457,6 +458,13 @@ class Pool:
             conversation.directory == directory and not self._is_idle(conversation)
             for conversation in self._open.values()
         )
+
+    def _has_writers(self, directory: Path) -> bool:
+        """Whether a terminal or background work uses the directory."""
+        if self.is_in_terminal(directory):
+            return True
+        present = [other for other in self._list_live() if other.directory == directory]
+        return any(other.account.has_work() or other.late.may_change_files for other in present)
 
     async def _vacate(self, directory: Path) -> None:
         """Stop the idle agent that works in a directory, and wait until it is gone."""

@@ -111,6 +111,12 @@ class Prompt:
         self.may_work_unseen = not vendor.reports_all_calls
         self.expects_reply = vendor.reports_all_calls and not is_command
 
+    def pass_on_reply(self, transcript: Transcript, max_bytes: int) -> None:
+        """Begin the next prompt's transcript with this one's reply, if no turn has collected it."""
+        if self.is_uncollected and (earlier := self.transcript.read_end(max_bytes)):
+            transcript.note("The agent finished the previous request with this text.")
+            transcript.add_paragraph(f"{earlier}\n\n---")
+
     def mark_sent(self) -> None:
         """Start on the request or its follow-up, which inherits no allowance."""
         self.state = State.RUNNING

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from corral.core.text import join_paragraphs
 from corral.runner.acp.output.transcript import Transcript
+from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.questions import unanswered
 from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work.interruptions import Interruptions
@@ -15,6 +16,8 @@ from corral.runner.projects import environment_script, rights
 from corral.runner.projects.clone_paths import locate_clones
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.manifests import Manifest, read_manifest
+from corral.runner.projects.merges.clone import UsedClone
+from corral.runner.projects.merges.watch import MergeWatch
 from corral.runner.projects.projects import (
     Location,
     Projects,
@@ -81,6 +84,8 @@ class Workplace:
         self.uploads = Uploads(channel)
         self.interruptions = Interruptions(channel)
         self.channel = channel
+        self.is_busy: Callable[[], bool] = lambda: False  # with background work or a terminal
+        self._merges: MergeWatch | None = None  # once an agent starts in a clone
         self._manifest = Manifest()
         self._introduction: list[str] = []  # for the first prompt of a process
         self._has_moved = False  # to another home, which the introduction says
@@ -146,11 +151,7 @@ class Workplace:
         launchers = []
         for vendor in VENDORS:
             launchers += [own.parent / name for name in vendor.launchers]
-        egress = Egress(
-            granted=self.channel.locate_record(records.HOSTS),
-            refused=self.channel.locate_record(records.REFUSED_HOSTS),
-            retry_after=self.channel.locate_record(records.RETRY_AFTER),
-        )
+        egress = self._build_egress()
         return Grant([self.directory, own, self.uploads.directory], launchers, egress, self.script)
 
     async def apply_order(
@@ -223,6 +224,46 @@ class Workplace:
                 self.provenance.tracked = TrackedFiles(paths)
         return ended
 
+    async def prepare_start(self, request: PrepareRequest, transcript: Transcript) -> None:
+        """Enter the directory and follow a merge, before the agent reads the project's settings."""
+        await self.enter(transcript)
+        if self._projects is None or not self.location.branch:
+            return
+        egress = self._build_egress()._replace(refused=None, uses_keys=False)
+        self._merges = MergeWatch(
+            clone=UsedClone(self._projects.git.enter_home(self.channel), self.root, egress),
+            lineage=Lineage(self.channel, self.location.first_session),
+            project=self.location.project,
+            base_branch=self.base_branch,
+            is_busy=self.is_busy,
+        )
+        await self._merges.start()
+        await self.follow_merge(request, transcript, is_warm=False)
+
+    async def follow_merge(
+        self, request: PrepareRequest, transcript: Transcript, *, is_warm: bool
+    ) -> None:
+        """Before a request for work, leave a pushed branch that is known to have ended."""
+        if self._merges is None or self._holding is None:
+            return
+        has_work = request.order.text or request.files
+        if has_work and (news := await self._merges.begin_request(request, is_warm=is_warm)):
+            transcript.note(news)
+        branch = self._merges.read_branch()
+        self.location = self.location._replace(branch=branch)
+        self._holding = self._holding._replace(branch=branch)
+
+    def end_request(self, prompt: Prompt) -> None:
+        if self._merges is None:
+            return
+        has_reply = prompt.has_stop_reason and not prompt.is_cancelled
+        if news := self._merges.end_request(was_sent=prompt.is_running, has_reply=has_reply):
+            prompt.transcript.note(news)
+
+    async def close(self) -> None:
+        if self._merges is not None:
+            await self._merges.close()
+
     def restore_rules(self, transcript: Transcript, hidden: list[Path]) -> None:
         """Load what decides which files may be sent, without starting the agent."""
         self.provenance.restore()
@@ -256,6 +297,8 @@ class Workplace:
             lineage = Lineage(self.channel, self.location.first_session)
             with contextlib.suppress(OSError):  # on a full disk, the next process is told again
                 lineage.write_holding(self.location.project, self._holding)
+        if self._merges is not None:
+            notes.append(self._merges.take_note())
         return join_paragraphs(*notes)
 
     def _resolve_root(self) -> Path:
@@ -273,6 +316,13 @@ class Workplace:
         self.roots[:] = [clone, self.root]
         if self.workspace is not None:
             self.workspace.root = self.root
+
+    def _build_egress(self) -> Egress:
+        return Egress(
+            granted=self.channel.locate_record(records.HOSTS),
+            refused=self.channel.locate_record(records.REFUSED_HOSTS),
+            retry_after=self.channel.locate_record(records.RETRY_AFTER),
+        )
 
     def _load_manifest(self, transcript: Transcript) -> None:
         manifest = read_manifest(self.directory)

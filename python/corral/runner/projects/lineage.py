@@ -65,6 +65,15 @@ class Lineage:
         self._channel.create()  # and its parent
         self._first.write_record(records.name_holding(project), holding._asdict(), flush=True)
 
+    def read_merge(self, project: str) -> dict[str, Any]:
+        return self._first.read_record(records.name_merge(project))
+
+    def write_merge(self, project: str, record: dict[str, Any]) -> None:
+        self._first.write_record(records.name_merge(project), record, flush=True)
+
+    def remove_merge(self, project: str) -> None:
+        self._first.remove_records(records.name_merge(project))
+
 
 def name_branch(channel: Channel) -> str:
     return f"corral/{channel.directory.name[:8]}"

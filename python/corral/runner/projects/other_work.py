@@ -24,7 +24,7 @@ _BASES = (f"--glob={CLONED_REFS}", "--remotes=*/HEAD", "--remotes=*/main", "--re
 async def describe_other_work(tree: WorkingTree, quote: Callable[[str], str]) -> str:
     """Return one line, or nothing. Raises `CommandError` and `OSError`."""
     sentences = []
-    if operation := _find_operation(tree):
+    if operation := find_operation(tree):
         sentences.append(f"A {operation} is still open.")
     unmerged = await tree.ask("ls-files", "--unmerged", "--full-name", "-z")
     if conflicts := sorted(set(re.findall(r"\t([^\0]+)", unmerged))):
@@ -48,7 +48,7 @@ def format_names(names: list[str], quote: Callable[[str], str]) -> str:
     return f"{shown} and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else shown
 
 
-def _find_operation(tree: WorkingTree) -> str:
+def find_operation(tree: WorkingTree) -> str:
     directory = follow_git_file(tree.top) or tree.top / ".git"
     for marker, operation in _OPERATIONS.items():
         if os.path.lexists(directory / marker):

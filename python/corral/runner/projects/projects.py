@@ -150,6 +150,8 @@ class Projects:
             if change and self._has_clone(channel, location):
                 return "Any work in the earlier clone stays there; `corral clones` lists it."
             return ""
+        if not has_clone:
+            Lineage(channel, location.first_session).remove_merge(location.project)
         was_here = _read_name(channel) == location.project and not change
         request = CloneRequest(project, location.directory, location.branch, was_here)
         entry = self._locate_entry(channel, location.project, location.first_session)

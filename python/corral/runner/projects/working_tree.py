@@ -61,6 +61,7 @@ class ReflogEntry(NamedTuple):
     ref: str  # such as `HEAD` or `origin/main`
     is_new_commit: bool
     is_push: bool
+    action: str = ""
 
 
 class WorkingTree:
@@ -109,7 +110,7 @@ class WorkingTree:
         for commit, ref, action in re.findall(r"(?m)^(\w+) (\S+)@\{.*?\} (.*)", listing):
             name = ref.removeprefix("refs/remotes/")
             is_new = bool(_NEW_COMMIT.match(action))
-            entries.append(ReflogEntry(commit, name, is_new, action == "update by push"))
+            entries.append(ReflogEntry(commit, name, is_new, action == "update by push", action))
         return entries
 
     async def list_first_parents(self, tip: str, base: str) -> dict[str, str]:

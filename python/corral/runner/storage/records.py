@@ -96,3 +96,8 @@ LATEST_PROJECT: Final = Record[Project]("latest")
 def name_holding(project: str) -> Record[dict[str, str]]:
     """Return the record of a clone's `projects.lineage.Holding`."""
     return Record(f"holding-{project}")
+
+
+def name_merge(project: str) -> Record[dict[str, Any]]:
+    """Return the record of what became of a clone's pushed branch; see `projects.merges.watch`."""
+    return Record(f"merge-{project}")

@@ -1,0 +1,340 @@
+"""After its pushed branch was merged or deleted, a conversation goes on from the new base."""
+
+import asyncio
+
+import pytest
+
+from corral.core.wire.chats import Chat
+from corral.runner.handoff.locks import TerminalLocks
+from corral.runner.projects.merges import moves, watch
+from corral.runner.protocol.messages import Go
+from tests.unit.runner.runner_host import WAIT_S
+from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
+from tests.unit.runner.turns.test_second_task import OVER_SSH, confine
+from tests.unit.runner.turns.test_successors import list_clones
+
+pytestmark = pytest.mark.suite("full")
+QUICK = pytest.mark.suite("quick")
+CI = pytest.mark.suite("ci")
+
+MOVED = "The clone now continues from origin/"
+WORK = f"echo half >file; {COMMIT} Half -a; echo work >file; {COMMIT} Work -a"
+OTHER = f"echo other >>other; git add other; {COMMIT} Other"
+LATER = f"echo later >file; {COMMIT} Later -a"
+SQUASH = f"{OTHER}; git merge -q --squash FETCH_HEAD; {COMMIT} Squash"
+DELETE = "git -C ~/remote branch -D $branch"
+MERGES = {
+    "squash": SQUASH,
+    "rebase": f"{OTHER}; git cherry-pick ..FETCH_HEAD",
+    "merge": f"{OTHER}; git merge -q --no-edit FETCH_HEAD",
+    "fast-forward": "git merge -q --ff-only FETCH_HEAD",
+}
+STATE = "git rev-parse HEAD; git status -s --ignored; git stash list; grep -r . * | sort"
+
+
+@pytest.fixture
+def shop(runner):
+    return Shop(runner)
+
+
+async def push_work(shop, source=PLAIN, work=f"{WORK}; {PUSH}"):
+    await shop.open(source)
+    shop.run(work)
+
+
+def review(shop, script, branch="$(git branch --show-current)"):
+    """Act as the forge, with the pushed branch in FETCH_HEAD."""
+    shop.run(f"""branch={branch}; cd ~/seed; git fetch -q ~/remote $branch
+        {script}; git push -q ~/remote HEAD""")
+
+
+async def restart(shop, **settings):
+    projects = {"shop": {"path": str(shop.home / "shop")}}
+    await shop.runner.start(projects=projects, default_project="shop", checkouts_max=1, **settings)
+
+
+async def return_later(shop, **fields):
+    """Return the notes for the chat, and then the prompt that a new process got."""
+    await restart(shop)
+    return await shop.runner.say("show prompt", **fields)
+
+
+def assert_on_base(shop):
+    assert shop.run("git status -s; git rev-parse HEAD") == shop.run("git -C ~/seed rev-parse HEAD")
+
+
+@pytest.fixture
+def seen(monkeypatch):
+    """An event that is set when a look at the remote has found the branch's end."""
+    event = asyncio.Event()
+    find_fate = watch.FateFinder.find_fate
+
+    async def observe(*arguments):
+        if fate := await find_fate(*arguments):
+            event.set()
+        return fate
+
+    monkeypatch.setattr(watch.FateFinder, "find_fate", observe)
+    return event
+
+
+@pytest.mark.parametrize("end", [DELETE, "true"], ids=["deleted", "kept"])
+@pytest.mark.parametrize("kind", MERGES)
+async def test_each_day_starts_from_the_merge(shop, kind, end):
+    await push_work(shop)
+    for _ in range(2):
+        old = shop.run("git rev-parse HEAD")
+        review(shop, f"{MERGES[kind]}; {LATER}; {end}")
+        reply = await return_later(shop)
+        assert reply.count(MOVED) == reply.count("was merged") == 2
+        assert_on_base(shop)
+        assert shop.run(f"git for-each-ref --contains {old}")
+        assert "pushed branch" not in await return_later(shop)
+        assert [one.work for one in await list_clones(shop.runner)] == [""]
+        shop.run(f"git diff --exit-code main; {WORK}; git push -q")
+        diff = await shop.runner.say("!diff")
+        assert "-later\n+work" in diff
+        assert "other" not in diff
+        assert "Not in" not in diff
+
+
+@QUICK
+async def test_a_retry_and_an_ignored_file_keep_the_base_and_then_it_moves(shop):
+    await push_work(shop)
+    review(shop, f"{SQUASH}; {LATER}; {DELETE}")
+    reply = await return_later(shop, chat=Chat("room", retry=True).encode().encode())
+    assert reply.count("was merged into origin/main and deleted. The clone keeps its base") == 2
+    shop.run("echo other | tee other >.git/info/exclude")
+    assert await shop.runner.say("sh cat file other; rm other") == "work\nother"
+    assert (await shop.runner.say("show prompt")).count(MOVED) == 2
+    assert_on_base(shop)
+
+
+@pytest.mark.parametrize("chat", [None, Chat(task="first"), Chat(start_by_ms=4 * 10**12)])
+async def test_no_kind_of_retry_changes_the_base(shop, chat):
+    await push_work(shop)
+    await return_later(shop, chat=Chat(task="first").encode().encode())
+    review(shop, SQUASH)
+    await restart(shop, auto_continue=True)
+    await shop.runner.say("!mode")
+    fields = {"chat": chat.encode().encode()} if chat else {"resumed": True}
+    assert "continues an earlier one" in await shop.runner.say("hello", **fields)
+    assert not (shop.clone / "other").exists()
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        pytest.param(f"{COMMIT} More", "1 unpushed commit", marks=QUICK),
+        ("echo mine >docs/page", "1 uncommitted change"),
+        ("echo mine >other", "1 uncommitted change"),
+        ("echo other >.git/info/exclude; echo mine >other", "the ignored file other"),
+        ("echo other >.git/info/exclude; mkdir other; echo mine >other/a", "could not check out"),
+        ("git update-index --skip-worktree file; echo la >file", "could not check out"),
+        ("echo mine >file; git stash -q", "a stash"),
+        ("git switch -qc side", "no longer on that branch"),
+        ("git switch -q --detach", "no longer on that branch"),
+        ("git rev-parse HEAD >.git/MERGE_HEAD", "a merge is still open"),
+        ("touch .git/index.lock", "has locked it"),
+    ],
+)
+async def test_a_clone_with_other_work_stays_as_it_is(shop, script, reason):
+    await push_work(shop)
+    review(shop, f"{SQUASH}; {LATER}; {DELETE}")
+    before = shop.run(f"{script}; {STATE}")
+    assert (await return_later(shop)).count(reason) == 2
+    assert "pushed branch" not in await shop.runner.say("show prompt")
+    assert shop.run(STATE) == before
+
+
+@pytest.mark.parametrize(
+    "script", [OTHER, pytest.param("git cherry-pick FETCH_HEAD~", marks=QUICK)]
+)
+async def test_work_that_was_deleted_without_a_merge_counts_as_unpushed(shop, script):
+    await push_work(shop)
+    shop.run("echo '* merge=ours' >.git/info/attributes; git config merge.ours.driver true")
+    review(shop, f"{script}; {DELETE}")
+    assert (await return_later(shop)).count("was deleted. The clone keeps its base") == 2
+    assert "pushed branch" not in await return_later(shop)
+    assert shop.run("cat file") == "work"
+    assert "unpushed commit" in (await list_clones(shop.runner))[0].work
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        "true",
+        WORK,
+        PUSH,
+        f"git pull -q origin main; {PUSH}",
+        f"{COMMIT} Empty; {PUSH}",
+        f"{WORK}; {PUSH}",
+        f"git pull -q origin main; {WORK}; {PUSH}:main",
+        pytest.param(f"{PUSH}; mv ~/remote ~/away", marks=QUICK),
+    ],
+)
+async def test_nothing_happens_without_a_merge_or_a_deletion(shop, work):
+    await shop.open(PLAIN)
+    review(shop, OTHER, "main")
+    before = shop.run(f"{work}; {STATE}; git for-each-ref")
+    assert "pushed branch" not in await return_later(shop)
+    assert shop.run(f"{STATE}; git for-each-ref") == before
+
+
+@pytest.mark.parametrize(
+    ("work", "script", "afterwards"),
+    [
+        (f"git switch -qc fix; {PUSH}", f"{OTHER}; {DELETE}", "true"),
+        (f"{WORK}; {PUSH}:fix", f"{SQUASH}; {DELETE}", "true"),
+        (f"git switch -qc fix; {WORK}; {PUSH} -u", f"{SQUASH}; {DELETE}", "git fetch -qp"),
+        (f"git switch -qc fix; {WORK}; {PUSH}", MERGES["merge"], "git pull -q origin main"),
+        (
+            f"{WORK}; {PUSH}:fix",
+            f"""git switch -qd FETCH_HEAD; {LATER}; git push -q ~/remote HEAD:fix
+            git switch -q main; {LATER} -m Squash""",
+            "true",
+        ),
+    ],
+    ids=["no-commits", "other-name", "pruned", "pulled", "reviewed"],
+)
+async def test_a_branch_that_the_agent_named_is_followed(shop, work, script, afterwards):
+    await push_work(shop, work=work)
+    review(shop, script, "fix")
+    shop.run(afterwards)
+    assert MOVED in await return_later(shop)
+    assert_on_base(shop)
+    shop.run(f"{WORK}; git push -q")
+
+
+@CI
+async def test_a_squash_among_other_edits_of_its_file_is_found_in_the_sandbox(shop):
+    confine(shop, readable=[shop.home / "remote"])
+    source = f"(cd seed; git switch -qc next; seq 20 >file; {COMMIT} Long -a; git push ~/remote @)"
+    work = f"sed -i 1d file; {COMMIT} Work -a; {PUSH}"
+    await push_work(shop, f"{source}; {PLAIN}; git switch -q next", work)
+    review(shop, f"echo 21 >>file; {COMMIT} Before -a; {SQUASH}; {LATER}")
+    shop.run("""touch="touch $HOME/ran; touch $HOME/private"
+        git config remote.origin.uploadpack "$touch/fetched; git upload-pack"
+        echo '* filter=own' >.git/info/attributes
+        git config filter.own.smudge "$touch/written; cat" """)
+    assert f"{MOVED}next" in await return_later(shop)
+    assert shop.run("cat file; ls ~/private; test ! -e ~/ran") == "later\nfetched\nwritten"
+
+
+@pytest.mark.parametrize("kind", ["shallow", "blobless", "mirror", "other-name"])
+async def test_clones_of_other_kinds_of_source_move(shop, kind):
+    await push_work(shop, SOURCES[kind])
+    review(shop, f"{SQUASH}; {LATER}")
+    assert MOVED in await return_later(shop)
+    assert_on_base(shop)
+
+
+async def test_a_branch_in_a_fork_is_not_taken_for_deleted(shop):
+    fork = "git clone -q --bare ~/remote ~/fork; git remote set-url --push origin ~/fork"
+    await push_work(shop, f"{PLAIN}; {fork}")
+    assert "pushed branch" not in await return_later(shop)
+    review(shop, f"echo work >file; {COMMIT} Squash -a", "main")
+    assert MOVED in await return_later(shop)
+
+
+async def test_a_submodule_is_not_left_behind_its_new_base(shop):
+    await push_work(shop, work=f"git submodule -q add ~/seed lib; {WORK}; {PUSH}")
+    update = f"git update-index --cacheinfo 160000,$(git rev-parse @),lib; {COMMIT} Update"
+    review(shop, f"{SQUASH}; {update}")
+    assert "would change the submodule lib" in await return_later(shop)
+    shop.run("git submodule -q deinit lib")
+    assert MOVED in await return_later(shop)
+
+
+@pytest.mark.parametrize("has_moved", [True, False])
+@pytest.mark.parametrize("kind", ["squash", "merge"])
+async def test_a_removed_clone_does_not_return_to_the_merged_branch(shop, kind, has_moved):
+    await push_work(shop)
+    review(shop, f"{MERGES[kind]}; {LATER}")
+    shop.run("git -C ~/shop pull -q")
+    if has_moved:
+        await return_later(shop)
+    await shop.enter(session="other")
+    assert (MOVED in await shop.enter()) != has_moved
+    assert_on_base(shop)
+
+
+@CI
+async def test_a_warm_turn_uses_the_last_poll_and_waits_for_no_remote(shop, monkeypatch, seen):
+    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+    await shop.open(PLAIN)
+    session = await shop.runner.say(f"sh {WORK}; {PUSH}\nshow sessionId")
+    review(shop, SQUASH)
+    await asyncio.wait_for(seen.wait(), WAIT_S)
+    shop.run(f"{OVER_SSH}; hook ~/bin/ssh 'tail -f /dev/null'")
+    reply = await shop.runner.say("show sessionId")
+    assert MOVED in reply
+    assert reply.endswith(session)
+    assert_on_base(shop)
+
+
+async def test_a_merge_that_is_seen_during_a_turn_is_named_in_its_reply(shop, monkeypatch, seen):
+    monkeypatch.setattr(watch, "POLLS_MAX", 0)
+    await push_work(shop)
+    review(shop, SQUASH)
+    turn = asyncio.create_task(shop.runner.say("pause\nhello"))
+    await asyncio.wait_for(seen.wait(), WAIT_S)
+    shop.runner.resume_agent()
+    assert "this request had already begun" in await turn
+    assert not (shop.clone / "other").exists()
+    assert MOVED in await shop.runner.say("hello")
+
+
+async def test_a_remote_that_hangs_only_delays_the_start(shop, monkeypatch):
+    monkeypatch.setattr(watch, "START_DELAY_MAX_S", 0.3)
+    await push_work(shop)
+    shop.run(f"{OVER_SSH}; hook ~/bin/ssh 'tail -f /dev/null'")
+    assert "pushed branch" not in await return_later(shop)
+
+
+@pytest.mark.parametrize("user", [pytest.param("command", marks=QUICK), "terminal"])
+async def test_a_clone_that_is_in_use_stays(shop, monkeypatch, seen, user):
+    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr(TerminalLocks, "is_in_use", lambda *_: True)
+    shop.runner.has_desk = user == "terminal"
+    await shop.open(PLAIN)
+    command = "tail -f /dev/null >/dev/null 2>&1 &" if user == "command" else ""
+    await shop.runner.say(f"sh {WORK}; {PUSH}; {command}\ntool execute tail\nhello")
+    review(shop, SQUASH)
+    await asyncio.wait_for(seen.wait(), WAIT_S)
+    assert "is using it" in await shop.runner.say("hello")
+    assert not (shop.clone / "other").exists()
+
+
+@pytest.mark.parametrize("edit", ["", pytest.param("echo mine >file", marks=QUICK)])
+async def test_half_a_checkout_is_undone_and_later_edits_stay(shop, monkeypatch, edit):
+    await push_work(shop)
+    review(shop, f"{SQUASH}; git rm -qr docs; echo flat >docs; git add docs; {LATER}")
+    is_halfway = asyncio.Event()
+
+    async def stop_halfway(*_):
+        shop.run("rm -r docs file; echo flat >docs; printf ot >other; touch .git/index.lock")
+        is_halfway.set()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(moves, "check_out", stop_halfway)
+        await restart(shop)
+        shop.runner.table.handle(Go((await shop.runner.prepare("hello")).turn, 1))
+        await asyncio.wait_for(is_halfway.wait(), WAIT_S)
+    shop.run(edit)
+    reply = await return_later(shop)
+    if edit:
+        assert shop.run("cat file; git status -s") == "mine\n M file"
+    else:
+        assert MOVED in reply
+        assert_on_base(shop)
+
+
+async def test_a_checkout_that_fails_halfway_is_undone(shop):
+    await push_work(shop)
+    review(shop, f"{SQUASH}; {LATER}")
+    before = shop.run(f"""echo 'other filter=own' >.git/info/attributes
+        git config filter.own.smudge false; git config filter.own.required true; {STATE}""")
+    assert "could not check out" in await return_later(shop)
+    assert shop.run(STATE) == before
