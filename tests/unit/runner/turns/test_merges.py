@@ -6,11 +6,13 @@ import pytest
 
 from corral.core.wire.chats import Chat
 from corral.runner.handoff.locks import TerminalLocks
+from corral.runner.network.plan import NetworkPlan
 from corral.runner.projects.merges import moves, watch
 from corral.runner.protocol.messages import Go
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
 from tests.unit.runner.turns.test_second_task import OVER_SSH, confine
+from tests.unit.runner.turns.test_second_task import server as server  # noqa: PLC0414  a fixture
 from tests.unit.runner.turns.test_successors import list_clones
 
 pytestmark = pytest.mark.suite("full")
@@ -219,6 +221,16 @@ async def test_a_squash_among_other_edits_of_its_file_is_found_in_the_sandbox(sh
         git config filter.own.smudge "$touch/written; cat" """)
     assert f"{MOVED}next" in await return_later(shop)
     assert shop.run("cat file; ls ~/private; test ! -e ~/ran") == "later\nfetched\nwritten"
+
+
+async def test_an_isolated_clone_reaches_its_remote_through_the_proxy(shop, server):
+    confine(shop, network=NetworkPlan(records=shop.home / "private", hosts=(server,)))
+    await push_work(shop)
+    review(shop, f"{SQUASH}; {DELETE}")
+    shop.run(f"""git -C ~/remote update-server-info
+        git remote set-url origin http://ada:hunter2%40@{server}/remote""")
+    assert MOVED in await return_later(shop)
+    assert_on_base(shop)
 
 
 @pytest.mark.parametrize("kind", ["shallow", "blobless", "mirror", "other-name"])

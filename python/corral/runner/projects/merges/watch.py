@@ -153,6 +153,8 @@ class MergeWatch:
             look = report_errors(asyncio.create_task(self._look()))
             self._looks.add(look)
             look.add_done_callback(self._looks.discard)
+        else:  # the running one may have begun before the push
+            self._schedule_poll()
 
     def _cancel_looks(self) -> None:
         for look in self._looks:
