@@ -204,7 +204,7 @@ class Pool:
     def _create_conversation(self, channel: Channel, request: PrepareRequest) -> Conversation:
         location = self.projects.locate(channel, request)
         workplace = Workplace(self.plan, channel, location, self.projects, self._activity)
-        workplace.is_busy = lambda: self._has_writers(location.directory)
+        workplace.is_busy = lambda: self._has_writers(workplace.directory)
         return Conversation(
             agent=self.agent,
             plan=self.plan,
