@@ -19,7 +19,7 @@ pytestmark = pytest.mark.suite("full")
 QUICK = pytest.mark.suite("quick")
 CI = pytest.mark.suite("ci")
 
-MOVED = "The clone now continues from origin/"
+MOVED = "The clone now continues from"
 WORK = f"echo half >file; {COMMIT} Half -a; echo work >file; {COMMIT} Work -a"
 OTHER = f"echo other >>other; git add other; {COMMIT} Other"
 LATER = f"echo later >file; {COMMIT} Later -a"
@@ -219,7 +219,7 @@ async def test_a_squash_among_other_edits_of_its_file_is_found_in_the_sandbox(sh
         git config remote.origin.uploadpack "$touch/fetched; git upload-pack"
         echo '* filter=own' >.git/info/attributes
         git config filter.own.smudge "$touch/written; cat" """)
-    assert f"{MOVED}next" in await return_later(shop)
+    assert f"{MOVED} origin/next" in await return_later(shop)
     assert shop.run("cat file; ls ~/private; test ! -e ~/ran") == "later\nfetched\nwritten"
 
 
