@@ -1,0 +1,126 @@
+"""The interface of a forge. It has no call that merges, approves, closes or comments."""
+
+from abc import ABC, abstractmethod
+from http import HTTPStatus
+from typing import Any, ClassVar, Literal, NamedTuple
+from urllib.parse import quote
+
+import aiohttp
+
+from corral.runner.forge.api.client import Client, ForgeError
+from corral.runner.forge.routes import ForgeRoute
+
+
+class Pull(NamedTuple):
+    """A pull request. Once it is closed or merged, `head` stays the last commit that it had."""
+
+    number: int
+    url: str
+    state: Literal["open", "closed", "merged"]
+    head: str
+    base: str = ""
+    is_draft: bool = False
+
+
+class Check(NamedTuple):
+    """The latest run of a check. `status` is the forge's word, and `job` identifies its log."""
+
+    name: str
+    status: str
+    is_pending: bool
+    job: str = ""
+    detail: str = ""
+    is_optional: bool = False
+
+    @property
+    def has_failed(self) -> bool:
+        if self.is_pending or self.is_optional:
+            return False
+        return self.status not in ("success", "skipped", "neutral")
+
+
+class Comment(NamedTuple):
+    """A comment or review. `subject` is a file and line, or a review's verdict."""
+
+    time: str
+    author: str
+    subject: str
+    text: str
+
+
+class Forge(ABC):
+    """One repository on a forge. Every call can raise `ForgeError`."""
+
+    scopes: ClassVar[str]
+    pulls_path: ClassVar[str] = "/pulls"
+    branches_path: ClassVar[str] = "/branches"
+    commit_key: ClassVar[str] = "id"
+
+    def __init__(self, http: aiohttp.ClientSession, route: ForgeRoute) -> None:
+        self.route = route
+        self.client = Client(http, route, self.locate_api(), self.scopes)
+        self.caveat = ""  # what `list_checks` could not see
+
+    async def read_base(self) -> str:
+        """Return the project's base, or the default branch if the server lacks that."""
+        base = self.route["base"]
+        if base and await self.read_branch(base):
+            return base
+        return str((await self.client.call("GET", ""))["default_branch"])
+
+    async def read_branch(self, name: str) -> str | None:
+        """Return the branch's commit, or None if the repository has no such branch."""
+        branch = await self.client.find(f"{self.branches_path}/{quote(name, safe='')}")
+        if branch is None:
+            await self.client.call("GET", "")  # a hidden repository also gives 404
+            return None
+        return str(branch["commit"][self.commit_key])
+
+    async def find_pull(self, branch: str) -> Pull | None:
+        """Return the branch's open pull request, or else its latest. A fork's never counts."""
+        pulls = await self.list_pulls(branch)
+        return max(pulls, key=lambda pull: (pull.state == "open", pull.number), default=None)
+
+    async def check_access(self) -> None:
+        """Raise unless the token can open pull requests and read checks. Changes nothing."""
+        base = await self.read_base()
+        commit = await self.read_branch(base)
+        if commit is None:
+            raise ForgeError(f"the forge has no branch {base}", HTTPStatus.NOT_FOUND)
+        try:  # a forge checks the token's scope before it misses the fields
+            await self.client.call("POST", self.pulls_path, {})
+        except ForgeError as error:
+            if error.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY):
+                raise
+        await self.list_checks(base, commit)
+
+    @abstractmethod
+    def locate_api(self) -> str:
+        """Return the repository's URL in the API."""
+
+    @abstractmethod
+    async def list_pulls(self, branch: str) -> list[Pull]: ...
+
+    @abstractmethod
+    async def create_pull(self, branch: str, title: str, body: str, *, is_draft: bool) -> Pull: ...
+
+    @abstractmethod
+    async def update_pull(self, pull: Pull, title: str, body: str | None) -> Pull:
+        """Keep the body if it is None. A draft stays a draft."""
+
+    @abstractmethod
+    async def list_checks(self, branch: str, commit: str) -> list[Check]: ...
+
+    @abstractmethod
+    async def read_log(self, commit: str, job: str) -> str: ...
+
+    @abstractmethod
+    async def list_comments(self, pull: Pull) -> list[Comment]: ...
+
+
+def keep_latest(items: list[Any], *keys: str) -> list[Any]:
+    """Return the newest of the items that agree in these keys: a rerun replaces earlier runs."""
+    latest = {}
+    for item in sorted(items, key=lambda item: item["id"]):
+        latest[tuple(item.get(key) for key in keys)] = item
+    return list(latest.values())
