@@ -67,12 +67,10 @@ def post(
     import base64
 
     from corral.core.ids import new_uuid
-    from corral.runner.replies.redaction import Secrets, add_withheld_note
+    from corral.runner.replies.redaction import add_withheld_note
 
     socket, target = _find_conversation(turn)
-    # Only this process has the agent's environment. Corral's own ids are not secrets.
-    secrets = Secrets({k: v for k, v in os.environ.items() if not k.startswith("CORRAL_")})
-    secrets.reload()
+    secrets = load_secrets()
 
     has_only_attachments = bool(attach) and not text and not file
     body = b"" if has_only_attachments else read_body(text, file)
@@ -101,6 +99,15 @@ def post(
         output.show(answer, result)
     else:
         click.echo(result, err=True)  # a script's standard output is its reply
+
+
+def load_secrets() -> "Secrets":
+    from corral.runner.replies.redaction import Secrets
+
+    # Only this process has the agent's environment. Corral's own ids are not secrets.
+    secrets = Secrets({k: v for k, v in os.environ.items() if not k.startswith("CORRAL_")})
+    secrets.reload()
+    return secrets
 
 
 def _find_conversation(turn: str | None) -> tuple[Path, dict[str, str]]:

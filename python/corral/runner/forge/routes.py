@@ -5,11 +5,10 @@ import re
 from typing import Final
 
 from corral.runner.network.plan import FORGE_PORT
-from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.protocol.forge_route import URL_VARIABLE, ForgeRoute
 
-__all__ = ["FORGE_PORT", "ForgeRoute"]
+__all__ = ["FORGE_PORT", "URL_VARIABLE", "ForgeRoute"]
 
-URL_VARIABLE: Final = "CORRAL_FORGE_URL"
 LOCAL_URL: Final = f"http://127.0.0.1:{FORGE_PORT}"  # inside the sandbox
 BRANCH_MAX_CHARS: Final = 200
 _INVALID_IN_BRANCH: Final = re.compile(r"[ ~^:?*\[\\]|\.\.|@\{|/[./]|[./]\Z")

@@ -1,6 +1,8 @@
 """What a plan and a proxy know of a project with a token."""
 
-from typing import NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
+
+URL_VARIABLE: Final = "CORRAL_FORGE_URL"
 
 
 class ForgeRoute(TypedDict):

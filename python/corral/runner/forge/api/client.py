@@ -5,13 +5,13 @@ import json
 import time
 from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 from urllib.parse import urlencode, urljoin
 
 import aiohttp
 from yarl import URL
 
-from corral.core.errors import CorralError
+from corral.core.errors import UnavailableError
 from corral.core.failures.waits import parse_date, parse_retry_after
 from corral.core.http.client import find_cause
 from corral.core.http.probe import parse_object
@@ -25,11 +25,8 @@ PAGES_MAX: Final = 30
 RATE_LIMIT_DEFAULT_S: Final = 60.0
 
 
-class ForgeError(CorralError):
+class ForgeError(UnavailableError):
     """A failed call to a forge. `status` is 0 without a response, and 429 for any rate limit."""
-
-    code: ClassVar[str] = "forge_failed"
-    exit_code: ClassVar[int] = 69
 
     def __init__(self, message: str, status: int = 0, *, hint: str = "", wait_s: float = 0) -> None:
         super().__init__(message, hint=hint)

@@ -1,0 +1,226 @@
+"""`cowboy pr` with unreliable forges and untrusted text."""
+
+import base64
+import time
+
+import pytest
+
+from corral.local.servers.ports import free_port
+from corral.runner.forge import pull_requests
+from corral.runner.forge.api.github import GitHub
+from corral.runner.forge.routes import URL_VARIABLE
+from tests.harness.forge.mocks import GitHubMock, GitLabMock, MockPull, Response
+from tests.harness.forge.pull_commands import BRANCH, SECRET, start_agent
+
+on_gitlab = pytest.mark.parametrize("forge", [GitLabMock], indirect=True)
+on_both = pytest.mark.parametrize("forge", [GitHubMock, GitLabMock], indirect=True)
+in_ci = pytest.mark.suite("ci")
+
+
+@pytest.fixture
+def forge(request, tmp_path):
+    with getattr(request, "param", GitHubMock)(tmp_path / "forge") as mock:
+        yield mock
+
+
+@pytest.fixture
+def agent(forge, tmp_path, monkeypatch):
+    with start_agent(forge, forge.bare, tmp_path, monkeypatch) as agent:
+        agent.head = agent.push()
+        yield agent
+
+
+def answer(forge, bodies):
+    """Replace the responses for paths below the repository."""
+    responses = {forge.api_path + path: Response(200, body) for path, body in bodies.items()}
+    forge.intercept = lambda request: responses.get(request.path)
+
+
+@on_both
+def test_pull_requests_of_forks_and_other_conversations_stay_untouched(agent, forge):
+    forge.pulls.append(MockPull(1, BRANCH, "main", "Theirs", "", is_fork=True))
+    forge.pulls.append(MockPull(2, f"{BRANCH}3", "main", "Theirs", ""))
+    agent.git("switch", "-qc", f"{BRANCH}3")
+    agent.git("push", "-qu", "origin", "HEAD")
+    assert f"Pull request 3 ({BRANCH} to main)" in agent.open()
+    assert [pull.title for pull in forge.pulls] == ["Theirs", "Theirs", "Fix"]
+
+
+@on_gitlab
+def test_quick_actions_stay_text_and_secrets_are_redacted(agent, forge, monkeypatch):
+    monkeypatch.setenv("SHOP_PASSWORD", "only-in-the-sandbox")
+    body = f" /merge\n\r/MER\rGE\n/assign @a\n/usr/bin/env\n{SECRET} only-in-the-sandbox"
+    for _ in ("create", "update"):
+        agent.run("open", "--title", f"Fix\n{SECRET}", "--body", body)
+        [pull] = forge.pulls
+        assert pull.state == "open"
+        assert pull.title == "Fix [redacted]"
+        assert pull.body == " \\/merge\n\\/MERGE\n\\/assign @a\n/usr/bin/env\n[redacted] [redacted]"
+
+
+def test_lost_response_still_gives_the_link(agent, forge):
+    def lose_response(request):
+        response = forge.respond(request)
+        return Response(0) if request.method == "POST" else response
+
+    forge.intercept = lose_response
+    assert "/pull/1" in agent.open()
+    assert agent.list_steps() == ["opening", "opened"]
+
+
+def test_repeat_looks_again_for_a_creation_that_timed_out(agent, forge):
+    forge.intercept = lambda request: Response(504) if request.method == "POST" else None
+    assert "repeat the command" in agent.open(status=69)
+    late = [request for request in forge.requests if request.method == "POST"]
+
+    def finish_late(request):
+        response = forge.respond(request)
+        if late and request.path.endswith("/pulls"):
+            forge.respond(late.pop())
+        return response
+
+    forge.intercept = finish_late
+    assert "/pull/1" in agent.open()
+    assert agent.list_steps() == ["opening", "opened"]
+
+
+def test_nothing_is_opened_without_a_record(agent, forge, monkeypatch):
+    def refuse(*_):
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(pull_requests, "record_intent", refuse)
+    assert "No space left" in agent.open(status=69)
+    assert not forge.pulls
+
+
+def test_unpushed_commit_gets_no_result_of_an_earlier_one(agent, forge):
+    forge.set_check(forge.add_commit(BRANCH), "unit", "success")
+    agent.run("wait", "--settle", "1")  # the server may be ahead
+    agent.commit()
+    assert "git push origin" in agent.run("wait", status=64)
+    assert "git push origin" in agent.open(status=64)
+    assert "is not pushed" in agent.run("show")
+
+
+def test_wait_outlasts_checks_that_appear_one_by_one(agent, forge):
+    agent.clock.events = {
+        40: lambda: forge.set_check(agent.head, "lint", "success"),
+        60: lambda: forge.set_check(agent.head, "types", "success"),
+        85: lambda: forge.set_check(agent.head, "unit", "failure"),
+    }
+    assert "| failure: unit" in agent.run("wait", status=1)
+
+
+@pytest.mark.parametrize("kind", ["reset", "retry-after"])
+def test_wait_respects_a_rate_limit_and_survives_an_outage(agent, forge, kind):
+    reset = {"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": str(int(time.time()) + 900)}
+    limit = Response(403, {}, reset if kind == "reset" else {"Retry-After": "900"})
+    faults = [limit, limit, Response(502), Response(200, b"<html>"), Response(200, {})]
+    times = []
+
+    def fail(_):
+        times.append(agent.clock.now)
+        return faults.pop(0) if faults else None
+
+    forge.intercept = fail
+    forge.set_check(agent.head, "unit", "success")
+    assert "rate limit" in agent.run("wait", "--timeout", "60", status=124)
+    assert times == [0]
+    agent.run("wait")
+    assert times[2] > 600
+
+
+@on_both
+def test_other_peoples_text_is_marked_bounded_and_free_of_escapes(agent, forge):
+    agent.open()
+    encoded = base64.b64encode(forge.token.encode()).decode()
+    text = f"EVIL\x1b]0;x\x07\nEVIL\rEVIL\u2028EVIL\x9b\u202e\ud800\n@boss {forge.token} {encoded}"
+    log = "EVIL\n" * 5000 + "\x1b[31mthe cause\x1b[0m"
+    forge.set_check(agent.head, text, "failure", log)
+    for number in range(9):
+        forge.add_comment(1, text, f"comment {number} {text * 60}", text)
+    shown = agent.run("show")
+    assert len(shown) < 16_000
+    assert "|   the cause\n" in shown
+    assert "comment 8" in shown
+    assert "The oldest 6 are left out" in shown
+    assert encoded[:20] not in shown
+    for line in shown.split("\n"):
+        assert line.isprintable()
+        assert line.startswith("| ") or "EVIL" not in line
+        assert not line.startswith("| @boss")
+
+
+def test_token_follows_no_redirect(agent, forge):
+    forge.is_fine_grained = True
+    forge.set_check(agent.head, "unit", "failure", "the cause\n##[error]exit 1\nCleaning up")
+    shown = agent.run("show")
+    assert shown.endswith("|   the cause\n|   ##[error]exit 1\n")
+    assert "no checks of other apps" in shown
+    assert forge.requests[-1].path == "/storage/1"
+    assert "Authorization" not in forge.requests[-1].headers
+    forge.intercept = lambda _: Response(301, {"message": forge.token}, {"Location": "/other"})
+    assert "has moved" in agent.open(status=69)
+    assert forge.requests[-1].path != "/other"
+
+
+@in_ci
+def test_newest_workflow_run_counts_even_without_jobs(agent, forge):
+    forge.set_check(agent.head, "unit", "failure")
+    old = {"id": 1, "check_suite_id": 1, "name": "CI", "status": "completed"}
+    new = old | {"id": 2, "check_suite_id": 2, "status": "queued"}
+    statuses = []
+    bodies = {"/actions/runs": {"workflow_runs": [new, old]}}
+    answer(forge, bodies | {f"/commits/{agent.head}/status": {"statuses": statuses}})
+    agent.run("wait", "--timeout", "1", status=124)
+    new.update(status="completed", conclusion="startup_failure")
+    agent.run("wait", status=1)
+    new.update(conclusion="success")
+    agent.run("wait", "--settle", "1")
+    statuses.append({"context": "jenkins", "state": "error"})
+    assert "| error: jenkins" in agent.run("wait", status=1)
+
+
+@in_ci
+@on_gitlab
+def test_merged_results_count_only_for_their_commit(agent, forge):
+    agent.open()
+    pipeline = {"id": 1, "sha": "abc", "ref": "refs/merge-requests/1/merge", "status": "success"}
+    parents = ["an earlier commit"]
+    bodies = {
+        "/merge_requests/1": {"head_pipeline": pipeline},
+        "/repository/commits/abc": {"parent_ids": parents},
+        "/repository/commits/abc/statuses": [
+            {"id": 1, "name": "audit", "status": "failed", "allow_failure": True},
+            {"id": 2, "name": "deploy", "status": "manual", "allow_failure": True},
+        ],
+    }
+    answer(forge, bodies)
+    agent.run("wait", "--settle", "1", status=2)
+    parents.append(agent.head)
+    assert "failed, which is allowed: audit" in agent.run("wait", "--settle", "1")
+
+
+@in_ci
+def test_wrong_input_or_place_is_explained(agent, monkeypatch, tmp_path):
+    assert "--title needs" in agent.run("open", "--title", " ", status=64)
+    assert "--body can have" in agent.open("--body", "x" * 70_000, status=64)
+    monkeypatch.setenv(URL_VARIABLE, f"http://127.0.0.1:{free_port()}")
+    monkeypatch.setenv("CODEX_SANDBOX_NETWORK_DISABLED", "1")
+    assert "Codex's sandbox has no network" in agent.run("wait", status=69)
+    monkeypatch.chdir(tmp_path)
+    assert "in the project's clone" in agent.run("show", status=64)
+    monkeypatch.delenv(URL_VARIABLE)
+    assert "--project-token" in agent.open(status=64)
+
+
+@pytest.mark.parametrize(
+    ("url", "root"),
+    [
+        ("https://github.com", "https://api.github.com"),
+        ("https://acme.ghe.com", "https://api.acme.ghe.com"),
+        ("https://github.example:8443", "https://github.example:8443/api/v3"),
+    ],
+)
+def test_api_of_each_github_edition_is_located(url, root):
+    assert GitHub(None, {"url": url, "repository": "a/b"}).locate_api() == f"{root}/repos/a/b"
