@@ -240,10 +240,21 @@ class Project(_Model):
         description="A bash file, absolute or relative to `path`, that is sourced before the agent "
         "starts.",
     )
+    token_env: EnvironmentName | None = Field(
+        default=None,
+        description="The variable with a token for pushes and pull requests, which the agent "
+        "never gets. Needs `isolate`.",
+    )
+    forge: Literal["github", "gitlab", "gitea"] | None = Field(
+        default=None, description="For a token on your own server. Forgejo is `gitea`."
+    )
+    forge_url: Text = Field(
+        default="", description="That server's web address, if the remote does not tell."
+    )
 
     @model_validator(mode="after")
     def _check_clone_settings(self) -> Self:
-        for key in ("base_branch", "copy_ignored"):
+        for key in ("base_branch", "copy_ignored", "token_env"):
             if getattr(self, key) and self.checkout == "shared":
                 raise KeyPathError((key,), 'needs checkout = "clone"')
         return self

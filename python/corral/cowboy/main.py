@@ -173,7 +173,9 @@ def runner(
         clones_folder = Path(clones_dir).absolute() if clones_dir else None
         return service.RunnerOptions(
             agent=agent,
-            plans=build_plans(sources, inheritance.variables, post_socket, clones_folder),
+            plans=build_plans(
+                sources, inheritance.variables, post_socket, clones_folder, inheritance.forges
+            ),
             socket=settings.runner_socket(agent),
             runs=settings.runs_path(agent),
             daemon_uid=settings.daemon_uid(),

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from corral.core.errors import ConfigError
 from corral.cowboy.config import AcpRunner, EchoRunner, SourceConfig, SourcesFile, TamqRunner
+from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.late import POST_SOCKET_VARIABLE
 from corral.runner.protocol.messages import REPLY_MAX_BYTES_LIMIT
 from corral.runner.protocol.plan import (
@@ -27,6 +28,7 @@ def build_plans(
     inherited: Mapping[str, str] | None = None,
     post_socket: Path | None = None,
     clones: Path | None = None,
+    forges: Mapping[str, ForgeRoute] | None = None,
 ) -> dict[str, Plan]:
     """Return each source's plan by name. ``inherited`` is added to the runs' environment.
 
@@ -37,13 +39,17 @@ def build_plans(
     common = ChainMap(inherited)
     posting = common.new_child({POST_SOCKET_VARIABLE: str(post_socket)} if post_socket else {})
     return {
-        name: _build_plan(name, source, posting if source.late_output else common, clones)
+        name: _build_plan(name, source, posting if source.late_output else common, clones, forges)
         for name, source in sources.sources.items()
     }
 
 
 def _build_plan(
-    name: str, source: SourceConfig, inherited: ChainMap[str, str], clones: Path | None
+    name: str,
+    source: SourceConfig,
+    inherited: ChainMap[str, str],
+    clones: Path | None,
+    forges: Mapping[str, ForgeRoute] | None,
 ) -> Plan:
     runner = source.runner
     if runner.reply_max_bytes > REPLY_MAX_BYTES_LIMIT:
@@ -73,6 +79,7 @@ def _build_plan(
                 attachments_max_bytes=source.attachments_max_bytes,
             ),
             clones_directory=clones,
+            forges=forges or {},
             progress=source.progress,
             schedule_tool=source.schedule_tool,
             late_output=source.late_output,

@@ -89,7 +89,10 @@ def _build_setup(
         side /= "agents"
     sources = _read_sources(name, agent, side)
     clones = configuration.directory / CLONES_FOLDER
-    plans = build_plans(sources, _read_variables(agent, stored), clones=clones)
+    if project in agent.forges:
+        agent.check_token(project)
+    inherited = _read_variables(agent, stored)
+    plans = build_plans(sources, inherited.variables, clones=clones, forges=inherited.forges)
     plan = plans.get(topology.CHAT_SOURCE)
     if not isinstance(plan, AcpPlan) or project not in plan.projects:
         names = ", ".join(agent.runner.get("projects", ())) or "none"
@@ -120,7 +123,7 @@ def _read_sources(name: str, agent: OwnAgent, side: Path) -> SourcesFile:
     return parse_sources(json.dumps(sources))
 
 
-def _read_variables(agent: OwnAgent, stored: SandboxPlan) -> dict[str, str]:
+def _read_variables(agent: OwnAgent, stored: SandboxPlan) -> Inheritance:
     """The agent has the PATH of its start, whatever this shell has."""
     given = agent.select_variables()
     if path := stored.variables.get("PATH"):
@@ -135,7 +138,7 @@ def _read_variables(agent: OwnAgent, stored: SandboxPlan) -> dict[str, str]:
         sandbox=Sandbox(agent.plan_sandbox()),
     )
     inheritance.reload()
-    return inheritance.variables
+    return inheritance
 
 
 async def _run_until_signal(setup: Setup) -> Report:
@@ -210,6 +213,11 @@ def _word_remedy(remedy: Remedy, value: str, configuration: Configuration, setup
     if remedy is Remedy.SSH_KEY:
         command = f"{hints.program()} sandbox {place} --agent {setup.agent}"
         return f"Run: {command} --ssh-key {shlex.quote(value)}"
+    if remedy is Remedy.TOKEN:
+        advice = f"Export one as {value}. Add to {project}: token_env = {text}"
+        if setup.agent != flagged:
+            return f"{advice}, which needs isolate = true."
+        return f"{advice}, or {start} --isolate --project-token {setup.project}={value}"
     if remedy is Remedy.SCRIPT:
         return f"Add to {project}: environment_script = {text}"
     return f"If the agent may read it, add to {project}: copy_ignored = [{text}]"

@@ -35,6 +35,7 @@ from corral.local.servers.synapse import PYTHON_VARIABLE
 from corral.local.stack import daemon_faults, lifecycle, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.mode import FAILURE_FILE, USAGE_FILE
+from corral.local.stack.projects import read_token_options
 from corral.local.unit_file import UNIT, VARIABLES_FILE
 from corral.runner.protocol.restart_lock import announce_restart
 from corral.runner.vendors.providers import find_key_provider
@@ -227,7 +228,9 @@ def adopt_variables(directory: Path, dropped: Sequence[str]) -> None:
 def _keep_saved_values(given: argparse.Namespace) -> None:
     """`--add` takes from this shell only what its flags name. It may have another key or PATH."""
     passed = given.configuration.variable_names
-    named = [*given.env, "PATH"] if given.sandbox_tools else given.env
+    named = [*given.env, *read_token_options(given.project_token).values()]
+    if given.sandbox_tools:
+        named.append("PATH")
     for name, value in unit_file.read_variables(given.dir).items():
         if name in named:
             continue
@@ -242,9 +245,11 @@ def _keep_saved_values(given: argparse.Namespace) -> None:
 def _collect_variables(configuration: Configuration) -> dict[str, str]:
     """An agent's variable that this shell lacks keeps its value from the last installation."""
     names = configuration.variable_names
+    agents = configuration.description.agents.values()
+    tokens = [name for agent in agents for name in agent.token_variables.values()]
     for name, value in unit_file.read_variables(configuration.directory).items():
         is_blank = name in os.environ and not os.environ[name].strip()
-        if is_blank and value and name in names and find_key_provider(name):
+        if is_blank and value and name in names and (find_key_provider(name) or name in tokens):
             _note(f"{name} is empty in this shell, so it keeps its saved value")
             del os.environ[name]
     unit_file.recall_variables(configuration.directory, names)

@@ -21,3 +21,6 @@ UPLOADING = register("runner.acp.uploading", "an upload is recorded, but not in 
 HOSTS_GRANTED = register(
     "network.hosts.granted", "a yes to hosts is stored; the agent was not told"
 )
+PUSH_INTENDED = register("forge.push.intended", "a push is recorded; the server has none of it")
+PUSH_ANSWERED = register("forge.push.answered", "the server has answered; no result is recorded")
+PUSH_RECORDED = register("forge.push.recorded", "a push's result is recorded; git was not told")

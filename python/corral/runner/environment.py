@@ -11,6 +11,8 @@ from pathlib import Path
 
 from corral.core.env_files import read_env_file
 from corral.core.errors import UsageError
+from corral.runner.network.plan import ForgePlan
+from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.sandbox.confinement import Sandbox
 
 _PREFIXES = ("COWBOY_", "CORRAL_", "LISTEN_", "MEMORY_PRESSURE_", "WATCHDOG_")
@@ -42,7 +44,7 @@ class Inheritance:
     """What runs get from their runner. The files and the directory may come and go.
 
     `env_files` override `given`, except for its `required` names. `reload` updates `variables` in
-    place, so the plans that were built on them follow.
+    place, so the plans that were built on them follow. A project's token is only in `forges`.
     """
 
     given: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -52,9 +54,16 @@ class Inheritance:
     directory: Path | None = None
     sandbox: Sandbox | None = None
     variables: dict[str, str] = field(init=False, repr=False)
+    forges: dict[str, ForgeRoute] = field(init=False, repr=False, default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.variables = dict(self.given)
+        self.variables = self._take_tokens(dict(self.given))
+
+    @property
+    def forge_plans(self) -> Mapping[str, ForgePlan]:
+        if self.sandbox is None:
+            return {}
+        return self.sandbox.plan.forges or {}
 
     def reload(self) -> None:
         """Raises `CorralError`, and then changes nothing."""
@@ -64,7 +73,15 @@ class Inheritance:
         if self.sandbox:
             variables = dict(self.sandbox.plan.variables) | variables | self.sandbox.variables
         self.variables.clear()
-        self.variables.update(variables)
+        self.variables.update(self._take_tokens(variables))
+
+    def _take_tokens(self, variables: dict[str, str]) -> dict[str, str]:
+        if not self.forge_plans:
+            return variables
+        from corral.runner.forge import tokens
+
+        self.forges.update(tokens.build_routes(self.forge_plans, variables))
+        return tokens.remove_tokens(self.forge_plans, variables)
 
 
 def read_variables(

@@ -22,7 +22,7 @@ from corral.core.system import sockets
 from corral.core.text import storable
 from corral.runner.active_runs import RunTable
 from corral.runner.environment import Inheritance
-from corral.runner.prerequisites import find_missing, find_outdated
+from corral.runner.prerequisites import find_missing, find_outdated, refuse_exposed_tokens
 from corral.runner.projects.rights import find_restrictions
 from corral.runner.protocol import messages as protocol
 from corral.runner.protocol import restart_lock
@@ -71,6 +71,7 @@ class RunnerOptions:
 def main(options: RunnerOptions) -> int:
     """Run until SIGTERM or SIGINT and return the exit status. Raises `CorralError` at startup."""
     _open_standard_streams()
+    refuse_exposed_tokens(options.plans.values(), options.inheritance)
     sockets.check_path(options.socket, "runtime_dir")
     store = RecordStore(options.runs)
     store.open()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from corral.core import files
 from corral.core.diagnosis.findings import Finding, fault
-from corral.core.errors import CorralError
+from corral.core.errors import ConfigError, CorralError
 from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
 from corral.runner.acp.tools import mcp
@@ -29,7 +29,7 @@ def find_missing(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findin
     except CorralError as error:  # without its variables, the agent's PATH is unknown too
         hint = "supply the file or variable; only a variable needs a restart"
         return [_describe_fault("variables", error.message, hint)]
-    findings: list[Finding] = []
+    findings = list(_check_tokens(inheritance))
     try:
         if inheritance.sandbox:
             inheritance.sandbox.check()
@@ -54,6 +54,17 @@ def find_outdated(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findi
             if plan.auto_continue:
                 findings += check_retries(plan.command, search_path)
     return list(dict.fromkeys(findings))
+
+
+def refuse_exposed_tokens(plans: Iterable[Plan], inheritance: Inheritance) -> None:
+    """Raise `ConfigError` if a project's token would stay among the agent's variables."""
+    hidden = [forge.variable for forge in inheritance.forge_plans.values()]
+    for plan in plans:
+        projects = plan.projects if isinstance(plan, AcpPlan) else {}
+        for name, project in projects.items():
+            if project.get("token_env") not in (None, *hidden):
+                hint = "set both in the corral.toml of `corral up`"
+                raise ConfigError(f"projects.{name}.token_env: needs isolate", hint=hint)
 
 
 def is_repository(directory: Path) -> bool:
@@ -95,6 +106,13 @@ def _check_isolation(plan: ExecPlan | AcpPlan, inheritance: Inheritance) -> Iter
             inheritance.sandbox.isolate([], plan.command, plan.environment, None)
     except CorralError as error:
         yield _describe_fault("isolation", error.message, error.hint)
+
+
+def _check_tokens(inheritance: Inheritance) -> Iterator[Finding]:
+    for name, forge in inheritance.forge_plans.items():
+        if forge.problem or not inheritance.forges[name]["token"]:
+            problem = forge.problem or f"{forge.variable} holds no token"
+            yield _describe_fault(f"token of {name}", problem, "correct that, and restart")
 
 
 def _list_programs(plan: ExecPlan | AcpPlan) -> Iterator[str]:

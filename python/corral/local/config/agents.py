@@ -132,6 +132,11 @@ def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) 
     if local.sandbox_variables.keys() - installations.VARIABLES:
         raise ConfigError(f"sandbox_variables: takes only {', '.join(installations.VARIABLES)}")
     agent = OwnAgent(runner, directory, list(local.env), env_files, source=source, chat=local.chat)
+    for project, variable in agent.token_variables.items():
+        if not local.isolate:
+            raise ConfigError(f"projects.{project}.token_env: needs isolate = true, or --isolate")
+        if variable in (*runner.get("environment", ()), *own_agent.INHERITED):
+            raise ConfigError(f"projects.{project}.token_env: the agent itself gets {variable}")
     return replace(agent, **read_sandbox_keys(table, folder))
 
 

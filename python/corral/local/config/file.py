@@ -28,6 +28,7 @@ from corral.local.config import (
     description,
     expanded_presets,
     flags,
+    forges,
     hand_edits,
     isolation,
     last_start,
@@ -152,7 +153,8 @@ class Configuration:
     @property
     def variable_names(self) -> list[str]:
         """The variables that the agents take from the environment."""
-        return [name for agent in self.description.agents.values() for name in agent.env]
+        local = self.description.agents.values()
+        return [name for agent in local for name in agent.variable_names]
 
     def describe_removed(self, *command: str, deleted: Sequence[str] = ()) -> list[str]:
         """Return the last lines of a command that has saved flags, and `deleted` variables."""
@@ -215,6 +217,7 @@ class Configuration:
                 missing_keys.warn_of_recipient(name, agent)
                 sandboxes.warn_of_hidden(name, agent)
                 isolation.announce_limits(name, agent, self.directory, self.briefing)
+                forges.warn_of_other_readers(name, self.description.agents)
                 unattended.announce_freedom(name, agent, bridge, self.briefing)
                 sandboxes.announce_sharing(name, self.description, self.directory, self.briefing)
             except (CorralError, OSError) as error:

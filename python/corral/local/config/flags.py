@@ -97,6 +97,13 @@ def _add_workspace_options(add: Callable[..., object]) -> None:
         ("--shared-project", "like --project, but all conversations work in PATH"),
     ):
         add(flag, action="append", default=[], metavar="NAME=PATH", help=f"{text}; repeatable")
+    add(
+        "--project-token",
+        action="append",
+        default=[],
+        metavar="NAME=VARIABLE",
+        help="push and open pull requests with this token, which it never gets; needs --isolate",
+    )
     add("--default-project", metavar="NAME", help="where new conversations start")
     add("--shared-memory", action="store_true", help="let it keep notes across conversations")
 
@@ -156,6 +163,7 @@ def patch_settings(table: Tables, given: argparse.Namespace, *, merges: bool) ->
     if merges:
         for key in changes.keys() & {"projects", "mcp_servers"}:
             changes[key] = _merge_members(table.get(key, {}), changes[key])
+    changes |= _read_tokens(table | changes, given)
     changes |= _read_sandbox_switch(table, given)
     if getattr(given, "unattended", False):
         changes |= unattended.choose_settings(table | changes)
@@ -169,6 +177,20 @@ def patch_settings(table: Tables, given: argparse.Namespace, *, merges: bool) ->
     if changes.get("system") == "":
         del table["system"]
     return set(changes)
+
+
+def _read_tokens(table: Tables, given: argparse.Namespace) -> Tables:
+    """Return the table's `projects` if --project-token changes them."""
+    variables = projects.read_token_options(getattr(given, "project_token", ()))
+    if not variables:
+        return {}
+    known = dict(table.get("projects", {}))
+    for name, variable in variables.items():
+        if name not in known:
+            hint = f"add --project {name}=PATH"
+            raise UsageError(f"--project-token: there is no project {name!r}", hint=hint)
+        known[name] = known[name] | {"token_env": variable}
+    return {"projects": known}
 
 
 def _merge_members(old: Tables, new: Tables) -> Tables:

@@ -12,16 +12,23 @@ from corral.runner.sandbox.layout import is_within
 from corral.runner.sandbox.programs import trace_links
 
 
-def list_servers(repository: Path, variables: Mapping[str, str]) -> list[Host]:
-    servers = []
-    for url in dict.fromkeys(ask_git(variables, str(repository), "remote", "-v").split()):
-        if ssh := parse_server(url):
-            options = read_ssh_options(variables, ssh.host)
-            port = int(ssh.port or options.get("port", "22"))
-            servers.append(parse_host(Host(options.get("hostname", ssh.host), port).authority))
-        else:
-            servers.append(parse_url(url))
-    return [server for server in dict.fromkeys(servers) if server]
+def list_servers(
+    repository: Path, variables: Mapping[str, str], proxied: Sequence[str] = ()
+) -> list[Host]:
+    """Leave out the SSH servers of `proxied` URLs, where a key would get around the filter."""
+    urls = dict.fromkeys(ask_git(variables, str(repository), "remote", "-v").split())
+    servers = {url: find_server(url, variables) for url in urls}
+    closed = [servers.get(url) for url in proxied if parse_server(url)]
+    return [server for server in dict.fromkeys(servers.values()) if server and server not in closed]
+
+
+def find_server(url: str, variables: Mapping[str, str]) -> Host | None:
+    ssh = parse_server(url)
+    if ssh is None:
+        return parse_url(url)
+    options = read_ssh_options(variables, ssh.host)
+    port = int(ssh.port or options.get("port", "22"))
+    return parse_host(Host(options.get("hostname", ssh.host), port).authority)
 
 
 def is_changeable(

@@ -15,10 +15,11 @@ from corral.core.errors import CorralError
 from corral.core.http import proxies
 from corral.local import hints
 from corral.local.briefing import Briefing
-from corral.local.config import git_servers, key_copies
+from corral.local.config import forges, git_servers, key_copies
 from corral.local.notes import print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
+from corral.runner.forge import tokens
 from corral.runner.network import apis, launch, refusals, relays
 from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries, parse_url
 from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
@@ -33,14 +34,16 @@ DAY_S: Final = 86_400
 
 def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> OwnAgent:
     """`plans` are those of all sandboxes in the deployment."""
-    plan = agent.plan_sandbox()
+    sandboxes = [Sandbox(other) for other in plans]
+    plan = replace(agent.plan_sandbox(), forges=forges.plan_forges(agent, sandboxes) or None)
+    agent = replace(agent, sandbox_plan=plan)
     variables = agent.collect_variables()
     listed = parse_entries(agent.allowed_hosts)
     hosts = listed.copy()
     for server in agent.runner.get("mcp_servers", {}).values():
         if host := parse_url(server.get("url") or ""):
             hosts.append(host)
-    hosts += _list_git_servers(name, agent, plans)
+    hosts += _list_git_servers(name, agent, sandboxes)
     # git and MCP clients use the proxy, and a relay would take the port from the agent's servers.
     derived = [host for host in hosts if host not in listed and not host.is_localhost]
     proxy_only = [host for host in derived if host.port >= launch.UNPRIVILEGED_PORT_MIN]
@@ -62,15 +65,15 @@ def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> Own
     return replace(agent, sandbox_plan=replace(plan, network=network))
 
 
-def _list_git_servers(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> list[Host]:
-    sandboxes = [Sandbox(plan) for plan in plans]
+def _list_git_servers(name: str, agent: OwnAgent, sandboxes: Sequence[Sandbox]) -> list[Host]:
     variables = Sandbox(agent.plan_sandbox()).adapt_for_outside(os.environ)
     listed = parse_entries(agent.allowed_hosts)
     trusted = []
     for project, settings in agent.runner.get("projects", {}).items():
         path = Path(settings["path"])
         with contextlib.suppress(CorralError, OSError):  # the project's own check reports it
-            servers = git_servers.list_servers(path, variables)
+            proxied = agent.forges[project].remotes if project in agent.forges else ()
+            servers = git_servers.list_servers(path, variables, proxied)
             if not git_servers.is_changeable(path, variables, sandboxes):
                 trusted += servers
             elif missing := [str(server) for server in servers if server not in listed]:
@@ -88,7 +91,7 @@ def announce_limits(
     plan = agent.sandbox_plan
     if plan is None or plan.network is None:
         return
-    variables = agent.collect_variables()
+    variables = tokens.remove_tokens(agent.forges, agent.collect_variables())
     reach = apis.find_reach(plan.network, agent.runner["command"], variables)
     lines = [f"Allowed hosts: {', '.join(map(str, reach.allowed)) or 'none'}."]
     if agent.runner["kind"] == "acp" and plan.network.may_ask:
@@ -96,6 +99,9 @@ def announce_limits(
     for endpoint in reach.keyed:
         host = apis.locate_host(endpoint)
         lines.append(f"{endpoint.variable} stays outside, and goes only to {host}.")
+    for forge in agent.forges.values():
+        place = f"{forge.url}/{forge.repository}"
+        lines.append(f"{forge.variable} stays outside, and goes only to {place}.")
     closed = [host for host in parse_entries(plan.network.hosts) if host.is_listed(reach.closed)]
     lines += [f"{host} stays closed, because it would accept any other key." for host in closed]
     lines += _describe_relays(plan.network, reach)
@@ -108,6 +114,11 @@ def announce_limits(
         )
     if readable := list(_list_readable_secrets(agent, reach, variables)):
         warnings.append(f"It can still read: {'; '.join(readable)}.")
+    if agent.forges and (ways := list(forges.list_other_ways(agent, variables))):
+        warnings.append(
+            "Where it reaches the server, it may push to any branch with a deploy key or another "
+            f"login: {'; '.join(ways)}. Remove or revoke what it no longer needs."
+        )
     briefing = briefing or Briefing()
     briefing.explain(f"{name} is isolated", lines, warnings)
 

@@ -1,10 +1,11 @@
 """Find copies of an API key that an agent has saved while it still got the key."""
 
 import contextlib
+import itertools
 import os
 import time
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -17,14 +18,16 @@ COPIES_SHOWN_MAX: Final = 5
 _PACKAGE_FOLDERS: Final = ("node_modules", "site-packages", "_cacache", "registry", "pkg", ".m2")
 
 
-def describe_copies(plan: SandboxPlan, keys: Mapping[str, str]) -> list[str]:
-    """Search the private home, and the top of each folder in which the agent works."""
+def describe_copies(
+    plan: SandboxPlan, keys: Mapping[str, str], files: Iterable[Path] = ()
+) -> list[str]:
+    """Search the `files`, the private home, and the top of each folder in which the agent works."""
     sought = {name: os.fsencode(key) for name, key in keys.items() if len(key) >= KEY_MIN_CHARS}
     if not sought:
         return []
     copies: list[str] = []
     deadline_s = time.monotonic() + SEARCH_MAX_S
-    for path in _list_files(plan):
+    for path in itertools.chain(files, _list_files(plan)):
         if len(copies) >= COPIES_SHOWN_MAX or time.monotonic() > deadline_s:
             return [*copies, "any copy in the rest of its home, which was not searched"]
         with contextlib.suppress(OSError):

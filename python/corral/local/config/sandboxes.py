@@ -294,6 +294,7 @@ def _complete_plan(agent: OwnAgent) -> SandboxPlan:
     return replace(
         plan,
         homes=plan.homes if plan.network else None,  # release 0.7 reads the others
+        forges=None,  # only the runner has the tokens
         variables={**plan.variables, **variables},
         helpers=(*plan.helpers, tuple(agent.runner["command"])),
         needed=tuple(visibility.list_named_paths(agent.runner, variables)),

@@ -23,6 +23,8 @@ from corral.local.stack import agent_path, projects
 from corral.runner.acp.tools import mcp
 from corral.runner.adapter_versions import check_adapter, check_retries
 from corral.runner.environment import for_runs, read_variables
+from corral.runner.forge import tokens
+from corral.runner.network.plan import ForgePlan
 from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 
 FILE_NAME: Final = "agent.json"
@@ -89,6 +91,23 @@ class OwnAgent:
     def homes(self) -> HomesPlan | None:
         return self.sandbox_plan.homes if self.sandbox_plan else None
 
+    @property
+    def token_variables(self) -> dict[str, str]:
+        """The name of each token's variable, by project."""
+        named = self.runner.get("projects", {}).items()
+        return {name: project["token_env"] for name, project in named if project.get("token_env")}
+
+    @property
+    def variable_names(self) -> list[str]:
+        """What its runner takes from the environment. A token may be in `env_files` instead."""
+        return [*self.env, *self.token_variables.values()]
+
+    @property
+    def forges(self) -> Mapping[str, ForgePlan]:
+        if self.sandbox_plan is None:
+            return {}
+        return self.sandbox_plan.forges or {}
+
     def with_chat(self, chat: Chat) -> Self:
         return replace(self, chat=chat, runner=self.runner | {"command": chat.build_command()})
 
@@ -115,7 +134,7 @@ class OwnAgent:
 
     def select_variables(self) -> dict[str, str]:
         """Return what the agent gets of this process's variables. Its runner reads the files."""
-        names = (*INHERITED, *self.env)
+        names = (*INHERITED, *self.variable_names)
         variables = agent_path.read_user_variables(is_sandboxed=self.sandbox)
         selected = {name: variables[name] for name in names if name in variables}
         if self.isolate:  # for its proxy
@@ -158,6 +177,8 @@ class OwnAgent:
             )
         if self.runner.get("projects"):
             projects.check(self.runner["projects"], self.environment().get("PATH"))
+        for project in self.forges:
+            self.check_token(project)
         if "command" not in self.runner:
             return
         program = self.runner["command"][0]
@@ -185,6 +206,17 @@ class OwnAgent:
             print_warning(finding.text, finding.hint)
         if sandbox:
             sandbox.probe([os.path.abspath(path)], search_path)  # noqa: PTH100
+
+    def check_token(self, project: str) -> None:
+        forge = self.forges[project]
+        if forge.problem:
+            raise ConfigError(f"projects.{project}: {forge.problem}")
+        from_files = read_variables(map(Path, self.env_files), (), {})
+        if not tokens.read_token(forge, self.select_variables() | from_files):
+            raise UsageError(
+                f"projects.{project}.token_env: {forge.variable} is not set, or holds no token",
+                hint="export it first; for a service, then repeat `corral service install`",
+            )
 
     def _check_optional_parts(self, search_path: str | None) -> Iterator[str]:
         """The agent still answers without its transcriber or an MCP server."""

@@ -1,6 +1,7 @@
 """The projects of an agent in `corral up`: their options, and checks before the start."""
 
 import os
+import re
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -27,6 +28,19 @@ def read_options(cloned: Sequence[str], shared: Sequence[str]) -> dict[str, dict
         is_cloned = option in cloned and may_be_repository
         projects[name] = {"path": str(directory), "checkout": "clone" if is_cloned else "shared"}
     return projects
+
+
+def read_token_options(options: Sequence[str]) -> dict[str, str]:
+    """Return the variable that each NAME=VARIABLE names, by project."""
+    variables = {}
+    for option in options:
+        name, _, variable = option.partition("=")
+        is_token = re.match(r"gh[a-z]_\w{30}|github_pat_|[0-9a-f]{40}", variable)
+        if is_token or not variable.isidentifier():
+            hint = "export the token, and name its variable, as in shop=GH_TOKEN"
+            raise UsageError("--project-token takes NAME=VARIABLE", hint=hint)
+        variables[name] = variable
+    return variables
 
 
 def check(projects: Mapping[str, Mapping[str, Any]], search_path: str | None) -> None:

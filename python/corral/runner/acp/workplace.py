@@ -9,6 +9,7 @@ from corral.core.text import join_paragraphs
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.questions import unanswered
+from corral.runner.acp.tools import mcp
 from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress
@@ -27,9 +28,11 @@ from corral.runner.projects.provenance import Activity, Provenance
 from corral.runner.projects.tracked_files import TrackedFiles
 from corral.runner.projects.tree_search import list_start_files, record_start
 from corral.runner.projects.workspace import Workspace
+from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.choices import escape
+from corral.runner.replies.redaction import Secrets
 from corral.runner.sandbox.confinement import Grant, Sandbox
 from corral.runner.storage import records
 from corral.runner.storage.directories import (
@@ -89,6 +92,7 @@ class Workplace:
         self._manifest = Manifest()
         self._introduction: list[str] = []  # for the first prompt of a process
         self._has_moved = False  # to another home, which the introduction says
+        self._plan = plan
         self._projects = projects
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
@@ -152,6 +156,8 @@ class Workplace:
         for vendor in VENDORS:
             launchers += [own.parent / name for name in vendor.launchers]
         egress = self._build_egress()
+        if self.location.project in self._plan.forges:
+            egress = egress._replace(forge=self._open_forge(sandbox))
         return Grant([self.directory, own, self.uploads.directory], launchers, egress, self.script)
 
     async def apply_order(
@@ -322,7 +328,26 @@ class Workplace:
             granted=self.channel.locate_record(records.HOSTS),
             refused=self.channel.locate_record(records.REFUSED_HOSTS),
             retry_after=self.channel.locate_record(records.RETRY_AFTER),
+            forge=self._plan.forges.get(self.location.project),
         )
+
+    def _open_forge(self, sandbox: Sandbox) -> ForgeRoute | None:
+        """Return the route through which the agent can push, and tell it of that."""
+        from corral.runner.forge.conversations import NOTE, SECRETS_MAX_BYTES, find_route
+
+        plan = self._plan
+        route = find_route(plan, self.channel, self.location.project, self.location.branch)
+        if route is None:
+            return None
+        manifest = read_manifest(self.directory)
+        variables = {**plan.environment, **sandbox.variables}
+        secrets = Secrets(variables, mcp.list_secret_files(plan), plan.mcp_servers)
+        secrets.reload()
+        secrets.add_private_texts(manifest.copied.values(), manifest.plain_words)
+        route["secrets"] = secrets.list_values(SECRETS_MAX_BYTES)
+        route["base"] = route["base"] or manifest.base
+        self.add_note(NOTE.format(branch=route["branch"]))
+        return route
 
     def _load_manifest(self, transcript: Transcript) -> None:
         manifest = read_manifest(self.directory)

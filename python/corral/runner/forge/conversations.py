@@ -7,6 +7,7 @@ from corral.runner.protocol.plan import AcpPlan
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
+SECRETS_MAX_BYTES: Final = 96 * 1024  # a route travels in a variable, which Linux limits to 128 KiB
 NOTE: Final = (
     "Note from the chat system: `git fetch` and `git push` work in your clone without a login. "
     "You can push only the branch {branch}, and branches whose names begin with {branch}-. "

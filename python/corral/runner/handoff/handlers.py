@@ -178,7 +178,8 @@ class DeskHandlers:
             confined = sandbox.confine(command, environment["PATH"], workplace.directory, grant)
             sandbox_prefix = confined[: -len(command)]
             command = [*setup_answers.build_prefix(vendor), *wrapper, *command]
-            egress = Egress(granted=workplace.channel.locate_record(records.HOSTS))
+            forge = grant.egress.forge if grant.egress else None
+            egress = Egress(granted=workplace.channel.locate_record(records.HOSTS), forge=forge)
             command, environment = sandbox.isolate(sandbox_prefix, command, environment, egress)
         else:
             command = [*wrapper, *command]

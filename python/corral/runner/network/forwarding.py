@@ -3,7 +3,7 @@
 import contextlib
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -21,6 +21,7 @@ from corral.runner.network.hosts import Host, parse_url
 from corral.runner.network.policy import Policy, ProxyError
 from corral.runner.network.spec import Route
 from corral.runner.network.tunnels import CONNECT_TIMEOUT_S, NEXT_ADDRESS_S
+from corral.runner.protocol.forge_route import ForgeRoute
 
 ERROR_MAX_BYTES: Final = 1024 * 1024
 HEADER_MAX_BYTES: Final = 16 * 1024
@@ -39,6 +40,7 @@ _CREDENTIAL_PARAMETER: Final = re.compile(
     r"\$?(key|api[-_]?key|(access|oauth|bearer)_token|userproject|httpheaders)", re.IGNORECASE
 )
 
+Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 Headers = list[tuple[str, str]]
 
 
@@ -48,6 +50,7 @@ class Forwarder:
     def __init__(self, policy: Policy, retry_after: str = "") -> None:
         self._retry_after = retry_after
         self._policy = policy
+        self._forge: Handler | None = None
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
             request_class=client.VerifiedRequest,
@@ -57,14 +60,13 @@ class Forwarder:
 
     def create_protocol(self, routes: Sequence[Route]) -> web.RequestHandler:
         """Serve one connection to the port of these routes, or without any, to the proxy's."""
-        server = web.Server(
-            partial(self._handle, routes),
-            handler_cancellation=True,  # a model stops when its client has left
-            auto_decompress=False,
-            access_log=None,
-            max_field_size=HEADER_MAX_BYTES,
-        )
-        return server()
+        return _create_protocol(partial(self._handle, routes))
+
+    def create_forge_protocol(self, route: ForgeRoute) -> web.RequestHandler:
+        from corral.runner.forge.server import ForgeServer
+
+        self._forge = self._forge or ForgeServer(route, self._http).handle
+        return _create_protocol(self._forge)
 
     async def _handle(
         self, routes: Sequence[Route], request: web.BaseRequest
@@ -154,6 +156,17 @@ class Forwarder:
             allow_redirects=False,
             auto_decompress=decodes,
         )
+
+
+def _create_protocol(handler: Handler) -> web.RequestHandler:
+    server = web.Server(
+        handler,
+        handler_cancellation=True,  # a model stops when its client has left
+        auto_decompress=False,
+        access_log=None,
+        max_field_size=HEADER_MAX_BYTES,
+    )
+    return server()
 
 
 def _choose_route(routes: Sequence[Route], request: web.BaseRequest) -> Route:

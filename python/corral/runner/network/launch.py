@@ -19,7 +19,7 @@ from corral.runner.network.plan import (
     Egress,
     NetworkPlan,
 )
-from corral.runner.network.relays import plan_relays
+from corral.runner.network.relays import can_relay, plan_relays
 from corral.runner.network.spec import SPEC_VARIABLE, Relay, Route, Spec
 from corral.runner.python_command import build_python_command
 from corral.runner.vendors.providers import PROVIDERS, Endpoint
@@ -68,6 +68,11 @@ def isolate_command(
         retry_after=str(egress.retry_after or ""),
         variables={name: variables[name] for name in proxies.VARIABLES if name in variables},
     )
+    if egress.forge:
+        from corral.runner.forge.routes import direct_git
+
+        spec["forge"] = egress.forge
+        inside |= direct_git(egress.forge, inside)
     proxy = build_python_command(f"{__package__}.proxy_main")
     listeners = [sys.executable, "-IS", str(_LISTENERS)]
     return [*proxy, *prefix, *listeners, *command], inside | {SPEC_VARIABLE: json.dumps(spec)}
@@ -75,7 +80,7 @@ def isolate_command(
 
 def can_keep_port(host: Host) -> bool:
     """Whether this server is sure to get the same port on the sandbox's loopback."""
-    return host.is_localhost and host.port >= UNPRIVILEGED_PORT_MIN and host.port != PROXY_PORT
+    return host.is_localhost and host.port >= UNPRIVILEGED_PORT_MIN and can_relay(host)
 
 
 def _plan_routes(

@@ -4,8 +4,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
+from corral.runner.protocol.forge_route import ForgeRoute
+
 PROXY_PORT: Final = 61080  # above Linux's ephemeral ports. The APIs get the following ones.
-FORGE_PORT: Final = PROXY_PORT - 1
 LOGIN_SUFFIX: Final = ".login"  # this file exists once `corral sandbox --login` has succeeded
 REFUSALS_SUFFIX: Final = ".refused"
 NODE_PRELOAD: Final = Path("/run/quiet_proxy.cjs")  # inside the sandbox
@@ -26,6 +27,19 @@ class NetworkPlan:
     proxy_only: tuple[str, ...] = ()  # those of `hosts` that get no address inside
 
 
+@dataclass(frozen=True, kw_only=True)
+class ForgePlan:
+    """Where the token in `variable` goes; see `ForgeRoute`. With a `problem`, it goes nowhere."""
+
+    variable: str
+    problem: str = ""
+    kind: str = ""
+    url: str = ""
+    repository: str = ""
+    base: str = ""
+    remotes: tuple[str, ...] = ()
+
+
 class Egress(NamedTuple):
     """A process without one has no proxy, and reaches nothing."""
 
@@ -34,3 +48,4 @@ class Egress(NamedTuple):
     uses_keys: bool = True
     logs_in: bool = False
     retry_after: Path | None = None  # where its proxy notes until when a model asks to wait
+    forge: ForgeRoute | None = None

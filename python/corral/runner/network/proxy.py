@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from corral.runner.network import tunnels
 from corral.runner.network.hosts import Host
 from corral.runner.network.policy import Policy, ProxyError
-from corral.runner.network.spec import LOOPBACK, Spec
+from corral.runner.network.spec import FORGE_PORT, LOOPBACK, Spec
 
 if TYPE_CHECKING:
     from corral.runner.network.forwarding import Forwarder
@@ -71,7 +71,10 @@ class _Proxy:
         routes = [route for route in self._spec["routes"] if (LOOPBACK, route["port"]) == endpoint]
         relay = self._relays.get(endpoint)
         try:
-            if not routes and (relay or await _peek(connection) == b"C"):  # as in CONNECT
+            if endpoint == (LOOPBACK, FORGE_PORT):
+                factory = partial(self._load_forwarder().create_forge_protocol, self._spec["forge"])
+                await asyncio.get_running_loop().connect_accepted_socket(factory, connection)
+            elif not routes and (relay or await _peek(connection) == b"C"):  # as in CONNECT
                 await tunnels.serve_tunnel(self._policy, connection, relay)
             else:
                 factory = partial(self._load_forwarder().create_protocol, routes)

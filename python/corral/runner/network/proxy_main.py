@@ -13,13 +13,15 @@ import threading
 from corral.core.imports import hide_ca_bundle
 from corral.runner.network import listeners
 from corral.runner.network.binding import bind_listeners
-from corral.runner.network.spec import LOOPBACK, SPEC_VARIABLE, Spec
+from corral.runner.network.spec import FORGE_PORT, LOOPBACK, SPEC_VARIABLE, Spec
 
 
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     spec: Spec = json.loads(os.environ.pop(SPEC_VARIABLE))
     ports = {spec["port"], *(route["port"] for route in spec["routes"])}
+    if "forge" in spec:
+        ports.add(FORGE_PORT)
     endpoints = {(LOOPBACK, port) for port in ports}
     endpoints |= {(relay["address"], relay["port"]) for relay in spec["relays"]}
     ours, theirs = socket.socketpair()

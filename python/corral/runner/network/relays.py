@@ -6,15 +6,16 @@ from typing import Final
 
 from corral.runner.network.hosts import Host, parse_entries
 from corral.runner.network.plan import PROXY_PORT, NetworkPlan
-from corral.runner.network.spec import LOOPBACK
+from corral.runner.network.spec import FORGE_PORT, LOOPBACK
 
+_OWN_PORTS: Final = (PROXY_PORT, FORGE_PORT)
 _FIRST_ADDRESS: Final = ipaddress.IPv4Address("127.61.0.1")
 
 
 def can_relay(host: Host) -> bool:
     """If the sandbox had an IPv6 address, its resolver would stop returning the IPv4 ones."""
     if host.is_localhost:
-        return host.port != PROXY_PORT
+        return host.port not in _OWN_PORTS
     return not host.name.startswith("*") and ":" not in host.name
 
 

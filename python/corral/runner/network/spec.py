@@ -6,6 +6,7 @@ from corral.runner.protocol.forge_route import ForgeRoute
 
 SPEC_VARIABLE: Final = "CORRAL_PROXY_SPEC"
 LOOPBACK: Final = "127.0.0.1"
+FORGE_PORT: Final = 61079
 
 
 class Route(TypedDict):

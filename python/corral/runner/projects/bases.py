@@ -54,6 +54,10 @@ class Base:
         await self._clone.run(*checkout, start.commit, "--")
         return start
 
+    def find_published(self) -> str:
+        """Return the base's name on its remote, or nothing if it was never seen there."""
+        return self._branch if f"refs/remotes/{self._upstream}" in self._source.refs else ""
+
     def _find_upstream(self) -> tuple[str, str]:
         """Return a remote of the source and its branch. Without a remote, both are empty."""
         remotes = [name for name, old in self._prefixes.items() if old == f"refs/remotes/{name}"]

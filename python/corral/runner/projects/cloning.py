@@ -28,6 +28,7 @@ from corral.runner.projects.repository import (
     read_repository,
 )
 from corral.runner.projects.safeguards import Safeguards, append
+from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.replies.choices import escape, format_name
 
 NAMES_MAX = 5
@@ -46,6 +47,7 @@ class CloneRequest(NamedTuple):
     checkout: Path
     branch: str
     is_replacement: bool = False
+    forge: ForgeRoute | None = None
 
 
 class SourceError(CommandError):
@@ -83,7 +85,7 @@ class _Builder:
         self._request = request
         self._source = source
         self._directory = directory
-        self._clone = FreshClone(git, source, directory)
+        self._clone = FreshClone(git, source, directory, request.forge)
         self._run = self._clone.run
         self._ignored = IgnoredFiles(git, source, directory)
         self._home = git.environment.get("HOME", "")
@@ -111,7 +113,10 @@ class _Builder:
         await self._describe_absent()
         await self._describe_lost()
         plain_words = await self._find_plain_words(base)
-        manifest = Manifest(" ".join(self._for_model), self._ignored.copied, plain_words)
+        target = ""
+        if self._request.forge and base != "HEAD":
+            target = Base(self._clone, self._source, base, self._prefixes).find_published()
+        manifest = Manifest(" ".join(self._for_model), self._ignored.copied, plain_words, target)
         write_manifest(self._request.checkout, manifest)
         return " ".join(self._sentences)
 

@@ -2,6 +2,7 @@
 
 Git tries the user's logins, and then those in the agent's sandbox. The agent chooses what git runs
 there, so that attempt writes a scratch repository, and only a bundle of objects leaves it.
+With a project's token, the sandbox comes first.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from corral.runner import crashpoints
 from corral.runner.projects.git import NO_HOOKS, CommandError, Git
 from corral.runner.projects.git_settings import Setting, format_variables
 from corral.runner.projects.repository import Repository
+from corral.runner.protocol.forge_route import ForgeRoute
 
 FETCH_TIMEOUT_S = 60
 FETCH = (
@@ -55,7 +57,10 @@ class FetchError(Exception):
 class FreshClone:
     """A clone under its temporary name."""
 
-    def __init__(self, git: Git, source: Repository, directory: Path) -> None:
+    def __init__(
+        self, git: Git, source: Repository, directory: Path, forge: ForgeRoute | None = None
+    ) -> None:
+        self._forge = forge
         self._git = git
         self._source = source
         self._directory = directory
@@ -101,6 +106,8 @@ class FreshClone:
             attempts.append(lambda: self.run(*arguments, login=login))
         if self._git.is_sandboxed:
             attempts.append(lambda: self._fetch_confined(arguments, ref))
+        if self._forge:
+            attempts.reverse()
         cause = ""
         for attempt in attempts:
             try:
@@ -146,7 +153,7 @@ class FreshClone:
 
         async def run_confined(*words: str) -> str:
             return await self._git.run_in(
-                scratch, *words, readable=[self._directory], connects=True
+                scratch, *words, readable=[self._directory], connects=True, forge=self._forge
             )
 
         try:

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from corral.runner.network.plan import Egress
+from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.plan import DEFAULT_ENVIRONMENT, TOKEN_VARIABLE, AcpPlan
 from corral.runner.sandbox.confinement import OUTSIDE, Grant
 from corral.runner.storage.directories import Channel
@@ -81,14 +82,20 @@ class Git:
         return sandbox.list_hidden(folder) if sandbox else []
 
     async def run_in(
-        self, checkout: Path, *arguments: str, readable: Sequence[Path] = (), connects: bool = False
+        self,
+        checkout: Path,
+        *arguments: str,
+        readable: Sequence[Path] = (),
+        connects: bool = False,
+        forge: ForgeRoute | None = None,
     ) -> str:
         """Run git in a clone that an agent has had, and whose configuration it may have written.
 
         `--git-dir` keeps git from using a repository further up, if this one is damaged.
         """
         command = ("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
-        grant = Grant([checkout], readable, Egress(uses_keys=False) if connects else None)
+        egress = Egress(uses_keys=False, forge=forge) if connects else None
+        grant = Grant([checkout], readable, egress)
         return await self.run(*command, variables=self._plan.environment, grant=grant)
 
     async def run(

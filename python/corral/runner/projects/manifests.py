@@ -19,11 +19,12 @@ class Manifest:
     note: str = ""
     copied: dict[str, str] = field(default_factory=dict, repr=False)
     plain_words: list[str] = field(default_factory=list, repr=False)
+    base: str = ""  # for pull requests: the remote's branch from which the clone started
 
 
 def write_manifest(checkout: Path, manifest: Manifest) -> None:
     """Call this before the clone gets its name. Raises `OSError`."""
-    if manifest.note or manifest.copied:
+    if manifest.note or manifest.copied or manifest.base:
         write_durably(_locate(checkout), json.dumps(asdict(manifest)).encode())
     else:
         remove_manifest(checkout)
@@ -34,7 +35,8 @@ def read_manifest(checkout: Path) -> Manifest:
     with contextlib.suppress(FileNotFoundError, ValueError):
         match json.loads(_locate(checkout).read_bytes()):
             case {"note": str(note), "copied": dict(copied), **rest}:
-                return Manifest(note, copied, as_list(rest.get("plain_words")))
+                base = str(rest.get("base", ""))
+                return Manifest(note, copied, as_list(rest.get("plain_words")), base)
     return Manifest()
 
 

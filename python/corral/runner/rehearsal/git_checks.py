@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from corral.runner.forge.routes import LOCAL_URL
 from corral.runner.rehearsal.causes import explain_missing, find_causes, find_ports
 from corral.runner.rehearsal.results import Need, Remedy, Result
 from corral.runner.rehearsal.stage import Stage
@@ -32,6 +33,7 @@ _DOWNLOAD: Final = f"""{_PUBLISHED}
 empty=$(mktemp -d)
 git -c lfs.storage="$empty" -c lfs.transfer.maxretries=1 lfs fetch -I "$file" "$remote" "$base"
 """
+_HAS_LFS_URL: Final = "git config lfs.url || git config -f .lfsconfig lfs.url"
 _IS_WRITABLE: Final = '[ -w "$1/refs" ] || [ -w "$1.git/refs" ] || [ -w "$1/.git/refs" ]'
 _NO_LOGIN: Final = re.compile(
     r"could not read (Username|Password)|Authentication failed|error: 40[13]"
@@ -58,6 +60,22 @@ async def check_commit(stage: Stage) -> Result:
     status, output = await stage.shell.run(script)
     if status:
         return Result(name, False, await find_causes(stage, output))
+    return Result(name, True)
+
+
+async def check_token(stage: Stage) -> Result | None:
+    route = stage.setup.plan.forges.get(stage.setup.project)
+    if route is None:
+        return None
+    from corral.runner.forge.api.client import ForgeError
+    from corral.runner.forge.api.forges import open_forge
+
+    name = f"the token in {route['variable']}, for pull requests in {route['repository']}"
+    try:
+        async with open_forge(route) as forge:
+            await forge.check_access()
+    except ForgeError as error:
+        return Result(name, False, [Need(str(error))])
     return Result(name, True)
 
 
@@ -93,6 +111,8 @@ def _explain_folder(stage: Stage, folder: str) -> Need:
 
 
 async def _explain_server(stage: Stage, url: str, output: str) -> Need:
+    if url.startswith(LOCAL_URL):
+        return Need("The push with the project's token fails. Git's message is above.")
     if url.startswith(("http://", "https://")) and _NO_LOGIN.search(output):
         parts = urlsplit(url)
         remote = await stage.shell.ask(f'{_REMOTE}echo "$remote"')
@@ -100,7 +120,9 @@ async def _explain_server(stage: Stage, url: str, output: str) -> Need:
         command = shlex.join(["git", "-C", stage.original, "remote", "set-url", remote, ssh_url])
         return Need(
             f"The remote uses {parts.scheme.upper()}, and the agent has no credentials for a push; "
-            f"yours stay outside. Use the server's SSH address, such as: {command}"
+            f"yours stay outside. Give the project a token, or use SSH, such as: {command}",
+            Remedy.TOKEN,
+            "FORGE_TOKEN",
         )
     if _UNREACHABLE.search(output) or not _SSH_URL.match(url):
         return Need("The git server cannot be used. Git's message is above.")
@@ -117,6 +139,12 @@ async def check_lfs(stage: Stage) -> Result | None:
     name = "Git LFS"
     if not await stage.shell.test("git grep -q '^[^#].*filter=lfs' -- '*.gitattributes'"):
         return None
+    if stage.setup.project in stage.setup.plan.forges and not await stage.shell.test(_HAS_LFS_URL):
+        text = (
+            "With a project's token, Git LFS is refused: the agent can neither download nor push "
+            "large files. If it must, use a deploy key instead of token_env."
+        )
+        return Result(name, False, [Need(text)])
     if not await stage.shell.test("git lfs version"):
         return Result(name, False, explain_missing(stage, "git-lfs"))
     status, output = await stage.shell.run(_DOWNLOAD)

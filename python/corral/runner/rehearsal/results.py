@@ -13,6 +13,7 @@ class Remedy(Enum):
     TOOLS = auto()
     SCRIPT = auto()
     SSH_KEY = auto()
+    TOKEN = auto()
 
 
 class Need(NamedTuple):

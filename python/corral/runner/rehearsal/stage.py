@@ -92,7 +92,9 @@ async def open_stage(setup: Setup, show: Callable[[bytes], None]) -> AsyncIterat
         )
         clone = _match_length(folder, chats.locate(setup.project, channel.directory.name))
         location = Location(setup.project, clone, name_branch(channel))
-        request = CloneRequest(setup.plan.projects[setup.project], clone, location.branch)
+        project = setup.plan.projects[setup.project]
+        forge = setup.plan.forges.get(setup.project)
+        request = CloneRequest(project, clone, location.branch, forge=forge)
         description = await checkouts.provide(request)
 
         workplace = Workplace(setup.plan, channel, location)

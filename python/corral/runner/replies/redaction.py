@@ -81,6 +81,16 @@ class Secrets:
     def longest_bytes(self) -> int:
         return len(self._values[0]) if self._values else 0
 
+    def list_values(self, max_bytes: int) -> list[str]:
+        """Return the shortest that fit into that much JSON, with the longest of them first."""
+        values: list[str] = []
+        for value in reversed(self._values):
+            text = value.decode(errors="replace")
+            max_bytes -= len(json.dumps([text]))
+            if max_bytes >= 0:
+                values.insert(0, text)
+        return values
+
     def reload(self) -> None:
         """Read the files again, because logins are refreshed. Earlier values stay secret."""
         for path in self._files:

@@ -15,7 +15,7 @@ from typing import ClassVar, Final, Self
 
 import corral
 from corral.core.errors import ConfigError
-from corral.runner.network.plan import Egress, NetworkPlan
+from corral.runner.network.plan import Egress, ForgePlan, NetworkPlan
 from corral.runner.sandbox import imports, nix, system_files, temporary
 from corral.runner.sandbox.copies import Copies, read_if_possible
 from corral.runner.sandbox.layout import (
@@ -89,6 +89,7 @@ class SandboxPlan:
     instructions: bool = False  # it gets their instructions and skills too
     network: NetworkPlan | None = None  # without one, it has the machine's network and its keys
     homes: HomesPlan | None = None  # without one, all conversations have `home`
+    forges: Mapping[str, ForgePlan] | None = None  # by project
 
     @classmethod
     def parse_json(cls, text: str | bytes) -> Self:

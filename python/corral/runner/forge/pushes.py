@@ -1,0 +1,128 @@
+"""Read the commands of a push and its report, and decide whether it may go to the server.
+
+gitprotocol-pack(5) has the format.
+"""
+
+import contextlib
+import re
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from corral.runner.forge.routes import ForgeRoute, owns_branch
+
+HEADS: Final = "refs/heads/"
+FLUSH: Final = b"0000"
+COMMANDS_MAX_BYTES: Final = 1024 * 1024
+BRANCHES_MAX: Final = 20
+UNPARSED: Final = "this push cannot be parsed"
+_ID: Final = "(?:[0-9a-f]{40}|[0-9a-f]{64})"
+_COMMAND: Final = re.compile(rf"{_ID} ({_ID}) ([^\0- ]{{1,4096}})")
+_SHALLOW: Final = re.compile(f"shallow {_ID}")
+_CAPABILITY: Final = re.compile(
+    r"report-status(-v2)?|side-band-64k|quiet|atomic|ofs-delta|delete-refs"
+    r"|(agent|object-format|session-id)=[!-~]+"
+)
+
+
+@dataclass
+class Push:
+    """The start of a request to git-receive-pack. `head` has all bytes that were read of it."""
+
+    head: bytearray = field(default_factory=bytearray)
+    commits: dict[str, str] = field(default_factory=dict)  # by ref
+    capabilities: list[str] = field(default_factory=list)
+    is_parsed: bool = True
+
+    @property
+    def has_bands(self) -> bool:
+        return "side-band-64k" in self.capabilities
+
+    def add_line(self, line: str) -> None:
+        if _SHALLOW.fullmatch(line):
+            return
+        text, has_capabilities, capabilities = line.partition("\0")
+        if has_capabilities and not (self.commits or self.capabilities):
+            self.capabilities = [word for word in capabilities.split(" ") if word]
+            line = text
+        command = _COMMAND.fullmatch(line)
+        if command is None or command[2] in self.commits:
+            self.is_parsed = False
+        else:
+            self.commits[command[2]] = command[1]
+
+
+async def read_push(read: Callable[[int], Awaitable[bytes]]) -> Push:
+    """Read up to the pack's signature. `read` returns fewer bytes only at the end."""
+    push = Push()
+    try:
+        while (prefix := await read(4)) != FLUSH:
+            line = await read(_parse_size(prefix))
+            push.head += prefix + line
+            push.add_line(line.decode(errors="surrogateescape").removesuffix("\n"))
+            if len(push.head) > COMMANDS_MAX_BYTES:
+                push.is_parsed = False
+                break
+    except ValueError:
+        push.is_parsed = False
+    signature = await read(4)
+    push.head += FLUSH + signature
+    if signature not in (b"PACK", b""):
+        push.is_parsed = False
+    return push
+
+
+def find_objection(route: ForgeRoute, push: Push) -> str:
+    """Return why the whole push is refused, or nothing."""
+    if "push-options" in push.capabilities:  # with which GitLab can merge
+        return "push options are not allowed"
+    if not (push.is_parsed and push.commits and all(map(_CAPABILITY.fullmatch, push.capabilities))):
+        return UNPARSED
+    for ref in push.commits:
+        if not (ref.startswith(HEADS) and owns_branch(route, ref.removeprefix(HEADS))):
+            own = route["branch"]
+            return f"this conversation may push only the branches {own} and {own}-*"
+    if len(push.commits) > BRANCHES_MAX:
+        return f"one push may have at most {BRANCHES_MAX} branches"
+    return ""
+
+
+def format_refusal(push: Push, reason: str) -> bytes:
+    """Return a report that rejects each ref. Git would hide the body of an HTTP error."""
+    lines = ["unpack ok", *(f"ng {ref} Corral: {reason}" for ref in push.commits)]
+    packets = [_frame(f"{line}\n".encode(errors="surrogateescape")) for line in lines]
+    if push.has_bands:
+        packets = [_frame(b"\1" + packet) for packet in (*packets, FLUSH)]
+    return b"".join(packets) + FLUSH
+
+
+def parse_report(push: Push, response: bytes) -> dict[str, bool]:
+    """Return whether the server has accepted each ref that its report names."""
+    if push.has_bands:  # the others have the output of its hooks
+        response = b"".join(data[1:] for data in _split(response) if data.startswith(b"\1"))
+    accepted = {}
+    for line in _split(response):
+        match line.decode(errors="replace").removesuffix("\n").split(" "):
+            case ["ok" | "ng" as verdict, ref, *_] if ref in push.commits:
+                accepted[ref] = verdict == "ok"
+    return accepted
+
+
+def _parse_size(prefix: bytes) -> int:
+    """Return the size of a packet's data. Raises `ValueError` if it has none."""
+    if not re.fullmatch(b"[0-9a-f]{4}", prefix) or int(prefix, 16) <= len(prefix):
+        raise ValueError(UNPARSED)
+    return int(prefix, 16) - len(prefix)
+
+
+def _frame(data: bytes) -> bytes:
+    return b"%04x" % (len(data) + 4) + data
+
+
+def _split(packets: bytes) -> Iterator[bytes]:
+    """Yield the data of each whole packet before the first flush."""
+    start = 4
+    with contextlib.suppress(ValueError):
+        while (end := start + _parse_size(packets[start - 4 : start])) <= len(packets):
+            yield packets[start:end]
+            start = end + 4

@@ -1,0 +1,152 @@
+"""A project's token in a local deployment: its settings, the start and the rehearsal."""
+
+import contextlib
+
+import pytest
+
+from corral.core.errors import CorralError
+from corral.local import service, unit_file, up_options
+from corral.local.push_access import parse_server
+from corral.runner.forge.remotes import plan_forge
+from corral.runner.network.hosts import Host, parse_url
+from tests.harness.agents.lab import write
+from tests.harness.forge.gitea import run_gitea
+from tests.harness.forge.mocks import GitHubMock
+from tests.unit.local.test_rehearsal import REPOSITORIES
+from tests.unit.local.test_rehearsal import rehearse as rehearse  # noqa: PLC0414
+from tests.unit.local.test_sandbox import configure as configure  # noqa: PLC0414
+from tests.unit.runner.turns.test_clones import run_script
+
+TOKEN = GitHubMock.token
+FLAGS = "--isolate --project=shop=~/shop --project-token=shop=SHOP_TOKEN"
+AGENT = "--acp -- cat"
+
+
+@pytest.fixture
+def shop(configure, tmp_path, monkeypatch):
+    """Nothing here connects to its remote."""
+    run_script(f"{REPOSITORIES}; git remote set-url origin git@github.com:acme/shop.git", tmp_path)
+    monkeypatch.setenv("SHOP_TOKEN", TOKEN)
+    return tmp_path / "shop"
+
+
+@pytest.mark.parametrize(
+    ("remote", "settings", "expected"),
+    [
+        ("ssh://git@ssh.github.com:443/a/b.git", {}, "github https://github.com a/b"),
+        ("https://me:pw@gitlab.com/a/b/c.git/", {}, "gitlab https://gitlab.com a/b/c"),
+        ("https://x.test:8443/git/a/b", {"forge": "gitea"}, "gitea https://x.test:8443/git a/b"),
+        ("https://x.test/l/a/b", {"forge": "gitlab", "forge_url": "https://x.test/l/"}, "/l a/b"),
+        ("git@x.test:a/b", {}, "set forge"),
+        ("http://x.test/a/b", {"forge": "gitea"}, "only to localhost"),
+        ("git@github.com:a/b", {"forge_url": "http://x.test"}, "only to localhost"),
+        ("git@github.com:a/b", {"forge_url": "https://me:pw@x.test"}, "without a login"),
+        ("git@github.com:a/../b", {}, "OWNER/NAME"),
+    ],
+)
+def test_the_remote_tells_where_the_token_goes(remote, settings, expected):
+    server = parse_url(remote) or Host(parse_server(remote).host, 22)
+    try:
+        forge = plan_forge({"token_env": "T", **settings}, remote, server)
+        found = f"{forge.kind} {forge.url} {forge.repository}"
+    except CorralError as error:
+        found = str(error)
+    assert expected in found
+
+
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        (FLAGS.replace("--isolate", "--sandbox"), "needs isolate"),
+        (FLAGS.replace("--project=", "--shared-project="), 'needs checkout = "clone"'),
+        (f"{FLAGS} --project-token=other=T", "no project 'other'"),
+        (f"{FLAGS} --project-token=shop={TOKEN}", "takes NAME=VARIABLE"),
+        (f"{FLAGS} --project-token=shop=UNSET", "UNSET is not set"),
+    ],
+)
+def test_a_wrong_setting_is_named(configure, shop, flags, error):
+    with pytest.raises(CorralError, match=error) as raised:
+        configure(f"{flags} {AGENT}").check_agents()
+    assert TOKEN not in str(raised.value)
+
+
+def test_a_remote_that_an_agent_can_change_gets_no_token(configure, shop, tmp_path):
+    write(tmp_path / "work/settings", "[user]\nname = Agent")
+    run_script(f"git config include.path {tmp_path}/work/settings", shop)
+    configuration = configure(f"{FLAGS} {AGENT}")
+    assert not configuration.description.agents["scout"].forges["shop"].url
+    with pytest.raises(CorralError, match="an agent can write its git settings"):
+        configuration.check_agents()
+
+
+def test_the_start_keeps_ssh_closed_and_names_other_ways(configure, shop, tmp_path, capsys):
+    run_script("git remote add mirror git@mirror.test:shop", shop)
+    write(tmp_path / "up/homes/scout/.ssh/id_ed25519", "")
+    write(shop / ".env", f"COPY={TOKEN}")
+    write(tmp_path / "up/corral.toml", '[agents.other]\ncommand = ["cat"]\nenv = ["SHOP_TOKEN"]')
+    configuration = configure(f"{FLAGS} --sandbox-readable=~/shop {AGENT}")
+    configuration.check_agents()
+    told = " ".join(capsys.readouterr().err.split())
+    assert "Allowed hosts: mirror.test:22." in told
+    assert "SHOP_TOKEN stays outside, and goes only to https://github.com/acme/shop." in told
+    assert f".ssh/id_ed25519; a copy of SHOP_TOKEN in {shop}/.env" in told
+    assert "the agent other can read the token of shop" in told
+    assert TOKEN not in told + configuration.text
+    agent = configure(f"{FLAGS} --project=plain=~/shop {AGENT}").description.agents["scout"]
+    assert "github.com:22" in agent.sandbox_plan.network.hosts
+
+
+@pytest.mark.suite("ci")
+def test_the_service_keeps_the_token_until_the_flag_names_it(shop, tmp_path, monkeypatch):
+    def collect(flags):
+        given = up_options.parse([f"--dir={tmp_path}/up", *flags.split()], check_agents=False)
+        service._keep_saved_values(given)
+        variables = service._collect_variables(given.configuration)
+        write(tmp_path / "up/corral.toml", given.configuration.text)
+        write(tmp_path / "up/service.env", unit_file.format_variables(variables))
+        return variables["SHOP_TOKEN"]
+
+    assert collect(f"{FLAGS} {AGENT}") == TOKEN
+    flag = "--project-token=shop=SHOP_TOKEN"
+    for value, flags, saved in [("renewed-1", "", TOKEN), ("", flag, TOKEN)]:
+        monkeypatch.setenv("SHOP_TOKEN", value)
+        assert collect(flags) == saved
+    monkeypatch.setenv("SHOP_TOKEN", "renewed-1")
+    assert collect(flag) == "renewed-1"
+
+
+def name_forge(kind, url):
+    settings = {"token_env": "SHOP_TOKEN", "forge": kind, "forge_url": url}
+    return [f'projects.shop.{key} = "{value}"' for key, value in settings.items()]
+
+
+@pytest.mark.suite("ci")
+def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
+    with GitHubMock(tmp_path / "forge") as forge:
+        run_script(f"cd shop; git remote set-url origin {forge.clone_url}", tmp_path)
+        assert "--project-token shop=FORGE_TOKEN" in rehearse(":")
+        write(tmp_path / "secrets", f"SHOP_TOKEN={TOKEN}")
+        settings = [*name_forge("github", forge.url), 'env_files = ["~/secrets"]']
+        assert "All passed" in rehearse('git fetch; test -z "$SHOP_TOKEN"', *settings)
+        forge.is_expired = True
+        report = rehearse("echo '*.bin filter=lfs' >.gitattributes; git add .", *settings)
+    assert "FAILED  the token in SHOP_TOKEN" in report
+    assert "expired" in report
+    assert "Git LFS is refused" in report
+
+
+@pytest.mark.suite("ci")
+def test_a_clone_with_an_ssh_remote_pushes_to_gitea(rehearse, tmp_path, monkeypatch):
+    with run_gitea(tmp_path / "gitea") as gitea:
+        repository = gitea.create_repository("shop")
+        monkeypatch.setenv("SHOP_TOKEN", gitea.create_token())
+        run_script(f"cd shop; git remote set-url origin git@x.test:{repository}.git", tmp_path)
+        script = """test -e README.md; git fetch
+            head -c 3000000 /dev/urandom >large; git add large; git commit -qm Add
+            git push origin HEAD:main 2>&1 | grep 'may push only'; git push"""
+        assert "All passed" in rehearse(script, *name_forge("gitea", gitea.url))
+        refs = gitea.call("GET", f"/repos/{repository}/git/refs")
+        assert [ref["ref"].split("/")[2] for ref in refs] == ["corral", "main"]
+        assert refs[0]["object"] != refs[1]["object"]
+        monkeypatch.setenv("SHOP_TOKEN", gitea.create_token(["read:repository"]))
+        assert "scope" in rehearse(":", *name_forge("gitea", gitea.url))
