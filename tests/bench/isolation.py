@@ -1,4 +1,4 @@
-"""Compare an isolated sandbox with a plain one: its start, the first token and a download."""
+"""Compare an isolated sandbox with a plain one: its start, first token, download and push."""
 
 import argparse
 import json
@@ -14,6 +14,7 @@ from pathlib import Path
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from tests.bench.figures import take_median
+from tests.bench.pushes import measure_pushes
 from tests.bench.report import Bounds, finish, judged, listed, show_bounds
 
 BOUNDS: Bounds = {
@@ -21,6 +22,8 @@ BOUNDS: Bounds = {
     "to a first response, s more": (("more", "response_s"), 0.3, None, False),
     "first token, ms more": (("more", "token_ms"), 10.0, 10.0, False),
     "download, MB/s": (("isolated", "download_mb_s"), 100.0, 100.0, True),
+    "100 MB push, times direct": (("push", "ratio"), 1.3, 1.3, False),
+    "proxy's growth in it, MiB": (("push", "growth_mib"), 10.0, 10.0, False),
 }
 MEGABYTE = bytes(1_000_000)
 CLIENT = """
@@ -101,7 +104,7 @@ def measure(rounds, home):
 
 
 def show(figures):
-    for side in ("plain", "isolated"):
+    for side in ("plain", "isolated", "push"):
         print(f"{side:<10}{listed(figures[side])}")
     show_bounds(figures["bounds"])
 
@@ -114,6 +117,7 @@ def main():
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         figures = measure(7 if given.quick else 21, Path(folder, "home"))
+        figures["push"] = measure_pushes(3 if given.quick else 7, Path(folder))
     figures["bounds"] = judged(figures, BOUNDS)
     return finish(given, figures, show)
 

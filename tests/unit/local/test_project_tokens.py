@@ -1,6 +1,5 @@
 """A project's token in a local deployment: its settings, the start and the rehearsal."""
 
-import contextlib
 
 import pytest
 
@@ -129,13 +128,14 @@ def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
         settings = [*name_forge("github", forge.url), 'env_files = ["~/secrets"]']
         assert "All passed" in rehearse('git fetch; test -z "$SHOP_TOKEN"', *settings)
         forge.is_expired = True
-        report = rehearse("echo '*.bin filter=lfs' >.gitattributes; git add .", *settings)
+        script = "echo '*.bin filter=lfs' >.gitattributes; git add .; git commit -qm LFS"
+        report = rehearse(script, *settings)
     assert "FAILED  the token in SHOP_TOKEN" in report
     assert "expired" in report
     assert "Git LFS is refused" in report
 
 
-@pytest.mark.suite("ci")
+@pytest.mark.suite("full")
 def test_a_clone_with_an_ssh_remote_pushes_to_gitea(rehearse, tmp_path, monkeypatch):
     with run_gitea(tmp_path / "gitea") as gitea:
         repository = gitea.create_repository("shop")

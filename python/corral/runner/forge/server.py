@@ -7,11 +7,14 @@ from corral.runner.forge.git_proxy import GitProxy
 from corral.runner.forge.routes import ForgeRoute
 
 
-class ForgeServer:
-    """Passes each request to git's proxy or to the commands for pull requests."""
+async def serve_forge(
+    route: ForgeRoute, http: aiohttp.ClientSession, request: web.BaseRequest
+) -> web.StreamResponse:
+    if not (request.path.startswith("/pr/") and route["branch"]):
+        return await GitProxy(route, http).handle(request)
+    if not route["token"]:
+        error = f"{route['variable']} holds no token"
+        return web.json_response({"error": error, "hint": "tell the operator", "is_usage": False})
+    from corral.runner.forge.pull_requests import serve_pull_request
 
-    def __init__(self, route: ForgeRoute, http: aiohttp.ClientSession) -> None:
-        self._git = GitProxy(route, http)
-
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        return await self._git.handle(request)
+    return await serve_pull_request(route, request)

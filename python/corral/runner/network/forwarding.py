@@ -50,7 +50,6 @@ class Forwarder:
     def __init__(self, policy: Policy, retry_after: str = "") -> None:
         self._retry_after = retry_after
         self._policy = policy
-        self._forge: Handler | None = None
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
             request_class=client.VerifiedRequest,
@@ -63,10 +62,9 @@ class Forwarder:
         return _create_protocol(partial(self._handle, routes))
 
     def create_forge_protocol(self, route: ForgeRoute) -> web.RequestHandler:
-        from corral.runner.forge.server import ForgeServer
+        from corral.runner.forge.server import serve_forge
 
-        self._forge = self._forge or ForgeServer(route, self._http).handle
-        return _create_protocol(self._forge)
+        return _create_protocol(partial(serve_forge, route, self._http))
 
     async def _handle(
         self, routes: Sequence[Route], request: web.BaseRequest

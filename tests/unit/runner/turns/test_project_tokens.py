@@ -1,0 +1,80 @@
+"""Conversations in a project with a token, in real sandboxes."""
+
+import pytest
+
+from corral.core.errors import ConfigError
+from corral.cowboy.runner_plans import build_plans
+from corral.runner.environment import Inheritance
+from corral.runner.network.plan import NetworkPlan
+from corral.runner.prerequisites import refuse_exposed_tokens
+from corral.runner.projects.manifests import read_manifest
+from corral.runner.projects.merges import watch
+from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from tests.harness.agents.lab import write
+from tests.harness.forge.mocks import GitHubMock
+from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.runner_host import sources
+from tests.unit.runner.turns.test_cloning import COMMIT, Shop
+from tests.unit.runner.turns.test_merges import MOVED
+from tests.unit.runner.turns.test_second_task import confine
+
+REMOTE = "ssh://git@forge.invalid:2222/acme/shop.git"
+
+
+@pytest.fixture
+def mock(tmp_path):
+    with GitHubMock(tmp_path / "forge") as mock:
+        yield mock
+
+
+def test_no_process_inherits_the_token(mock, tmp_path):
+    plan = SandboxPlan(home=tmp_path, user_home=tmp_path, forges={"shop": plan_mock(mock)})
+    given = {"SHOP_TOKEN": f"{mock.token}\n", "COPY": f"Bearer {mock.token}"}
+    inheritance = Inheritance(given, sandbox=Sandbox(plan))
+    projects = {"shop": {"path": "/shop", "token_env": "SHOP_TOKEN"}}
+    config = sources(kind="acp", command=["cat"], projects=projects)
+    plans = build_plans(config, inheritance.variables, forges=inheritance.forges)
+    for _ in range(2):
+        assert mock.token not in repr(plans)
+        assert plans["a2a"].forges["shop"]["token"] == mock.token
+        inheritance.reload()
+    refuse_exposed_tokens(plans.values(), inheritance)
+    with pytest.raises(ConfigError, match="needs isolate"):
+        refuse_exposed_tokens(plans.values(), Inheritance(given))
+
+
+@pytest.mark.suite("ci")
+async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monkeypatch):
+    monkeypatch.setattr(watch, "START_DELAY_MAX_S", 60)
+    shop = Shop(runner)
+    network = NetworkPlan(records=shop.home / "private")
+    confine(shop, network=network, forges={"shop": plan_mock(mock, REMOTE)})
+    write(shop.home / "secrets", f"SHOP_TOKEN={mock.token}")
+    await shop.start(f"git clone -q {mock.bare} shop; git -C shop remote set-url origin {REMOTE}")
+    settings = {
+        "projects": {"shop": {"path": str(shop.home / "shop")}},
+        "default_project": "shop",
+        "env_files": [shop.home / "secrets"],
+    }
+    await runner.start(**settings)
+    newest = shop.run(f"cd shop; {COMMIT} New; git push -q {mock.bare}; git rev-parse HEAD")
+    shop.run("git -C shop reset -q --hard HEAD~")
+    told = await runner.say("show prompt")
+    await shop.enter()
+    branch = shop.run("git branch --show-current")
+    assert f"starts from origin/main at {newest[:7]}" in told
+    assert f"You can push only the branch {branch}," in told
+    assert read_manifest(shop.clone).base == "main"
+
+    work = f"sh echo more >>file; git add .; {COMMIT} Work; git push"
+    await runner.say(f"{work}; cat /proc/*/environ /proc/*/cmdline >~/seen")
+    shop.run(
+        f"grep -q FORGE_URL ~/private/seen; ! grep -r {mock.token} ~/private {runner.channels}"
+    )
+    assert mock.read_branch(branch) == shop.run("git rev-parse HEAD") != newest
+
+    shop.run(f"cd ~/shop; git pull -q {mock.bare} {branch}; {COMMIT} Later; git push {mock.bare}")
+    await runner.start(**settings)
+    assert MOVED in await runner.say("show prompt")
+    await runner.say(work)
+    assert mock.read_branch(f"{branch}-2") == shop.run("git rev-parse HEAD")
