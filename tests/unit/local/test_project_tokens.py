@@ -1,6 +1,5 @@
 """A project's token in a local deployment: its settings, the start and the rehearsal."""
 
-
 import pytest
 
 from corral.core.errors import CorralError

@@ -68,7 +68,9 @@ class Runner:
             "CONTINUE": str(self.folder / "continue"),
         }
         inheritance = Inheritance(inherited, env_files, directory=directory, sandbox=self.sandbox)
-        plans = build_plans(config, inheritance.variables, clones=self.clones)
+        plans = build_plans(
+            config, inheritance.variables, clones=self.clones, forges=inheritance.forges
+        )
         self.list_missing = lambda: [one.check for one in find_missing(plans.values(), inheritance)]
         self._starter = Starter(
             AGENT, plans, self.store, processes.boot_id(), None, self.channels, inheritance

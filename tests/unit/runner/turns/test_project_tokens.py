@@ -13,7 +13,7 @@ from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write
 from tests.harness.forge.mocks import GitHubMock
 from tests.unit.runner.forge.test_git_proxy import plan_mock
-from tests.unit.runner.runner_host import sources
+from tests.unit.runner.test_plan import sources
 from tests.unit.runner.turns.test_cloning import COMMIT, Shop
 from tests.unit.runner.turns.test_merges import MOVED
 from tests.unit.runner.turns.test_second_task import confine
