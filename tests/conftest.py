@@ -173,6 +173,7 @@ def blocking_detector() -> Iterator[BlockingDetector]:
             {"list_files", "check_files", "strip_trailing_zeros"},
         )
         function.can_block_in("corral/core/files.py", "describe_loss")
+        function.can_block_in("corral/core/system/procfs.py", "list_listeners")
         function.can_block_in("corral/local/stack/gateway.py", "_describe_commands")
     yield detector
     detector.deactivate()

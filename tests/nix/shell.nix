@@ -4,6 +4,7 @@
   deadnix,
   git,
   gita,
+  iproute2,
   mkShell,
   nixfmt,
   openssh,
@@ -22,6 +23,7 @@ mkShell {
     deadnix
     git
     gita
+    iproute2
     nixfmt
     openssh
     openssl

@@ -40,7 +40,8 @@ def test_the_shell_has_what_the_tests_require() -> None:
     ask = f"{function}; for stage in lint unit nix contract crash; do needs_of_stage $stage; done"
     needs = set(subprocess.check_output(["bash", "-c", ask], text=True).split())
     needs.remove("nix")  # whoever enters the shell has it
-    required = {"postgresql" if need == "postgres" else need for need in needs}
+    packages = {"postgres": "postgresql", "ip": "iproute2"}
+    required = {packages.get(need, need) for need in needs}
     shell = (nix.ROOT / "tests/nix/shell.nix").read_text()
     assert required <= set(shell.partition("packages = [")[2].split())
 
