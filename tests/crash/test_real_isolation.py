@@ -33,8 +33,9 @@ curl -sm 5 http://127.0.0.1:8100/page >>found
 curl -sm 5 https://{REGISTRY}/page >>found; true"""
 
 
-def start_mocks(lab):
+def start_mocks(lab, *other_hosts):
     providers = [provider.url.split("/")[2] for provider in PROVIDERS.values()]
+    providers += other_hosts
     tls = lab.root / "tls"
     certificates(tls, names=",".join(f"DNS:{name}" for name in (*providers, REGISTRY)))
     names = f"{PROVIDER_ADDRESS} {' '.join(providers)}\n{REGISTRY_ADDRESS} {REGISTRY}\n"
