@@ -96,6 +96,19 @@ def test_the_start_names_what_the_agent_can_still_read(start, tmp_path, capsys):
     ]
 
 
+@pytest.mark.parametrize("url", ["", "https://llm.test"])
+def test_the_start_names_hidden_headers_and_lapsed_rules(start, tmp_path, capsys, url):
+    keys = 'ANTHROPIC_AUTH_TOKEN=lmstudio\nANTHROPIC_CUSTOM_HEADERS="X-Gate: open"'
+    write(tmp_path / "keys", f"{keys}\nANTHROPIC_BASE_URL={url}")
+    agent = start("--isolate --env-file=~/keys --preset=claude")
+    write(agent.sandbox_plan.home / "history", "lmstudio-community/coder")
+    isolation.announce_limits("scout", agent, tmp_path / "up")
+    printed = capsys.readouterr().err
+    assert "So does the header X-Gate from ANTHROPIC_CUSTOM_HEADERS." in printed
+    assert "can still read" not in printed
+    assert ("server-managed settings for Claude do not apply" in printed) == (not url)
+
+
 def test_a_restart_repeats_only_warnings_and_changes(configure, tmp_path, capsys, monkeypatch):
     def read_start(line):
         configuration = configure(line)

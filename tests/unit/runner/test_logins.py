@@ -75,3 +75,29 @@ async def test_gemini_is_not_made_to_delete_a_google_login(tmp_path, blockbuster
     with pytest.raises(LoginRequiredError):
         await opener.open({"authMethods": [{"id": "gemini-api-key"}]}, environment)
     assert (call.call_args.args == ("authenticate",)) == logs_in
+
+
+@pytest.mark.parametrize(
+    ("variables", "files", "selects"),
+    [
+        ({}, {"settings.json": "{} // mine"}, True),
+        ({"GOOGLE_GEMINI_BASE_URL": "https://llm.test"}, {}, False),
+        ({}, {"settings.json": '{"security": {"auth": {"selectedType": "vertex-ai"}}}'}, False),
+        ({}, {"oauth_creds.json": "{}"}, False),
+    ],
+)
+async def test_gemini_does_not_take_the_proxy_for_a_gateway(
+    tmp_path, blockbuster, variables, files, selects
+):
+    blockbuster.deactivate()
+    (tmp_path / ".gemini").mkdir()
+    for name, text in files.items():
+        (tmp_path / ".gemini" / name).write_text(text)
+    call = AsyncMock(side_effect=ConnectionError)
+    opener = SessionOpener(
+        call=call, channel=Channel(tmp_path, "one"), selectors=None, params={}, count_replayed=int
+    )
+    environment = {"HOME": str(tmp_path), "GEMINI_API_KEY": "dummy", "CORRAL_ISOLATED": "1"}
+    with pytest.raises(ConnectionError):
+        await opener.open({"authMethods": [{"id": "gemini-api-key"}]}, environment | variables)
+    assert (call.call_args.args == ("authenticate",)) == selects

@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from corral.local.stack.own_agent import Chat
-from corral.runner.network import apis, hosts, policy, proxy, refusals
+from corral.runner.network import apis, hosts, placeholders, policy, proxy, refusals
 from corral.runner.network.hosts import Host
 from corral.runner.network.launch import isolate_command
 from corral.runner.network.plan import Egress, NetworkPlan
@@ -140,7 +140,7 @@ async def test_the_checked_address_is_dialled(build_spec, names, server):
 async def test_the_api_gets_only_the_operators_credential(build_spec, server):
     url = f"http://127.0.0.1:{server.port}/v1"
     spec = build_spec(ANTHROPIC_BASE_URL=url, ANTHROPIC_API_KEY="x", CLAUDE_CODE_OAUTH_TOKEN=KEY)
-    token = f"Authorization: Bearer {apis.name_placeholder('CLAUDE_CODE_OAUTH_TOKEN')}"
+    token = f"Authorization: Bearer {placeholders.name_placeholder('CLAUDE_CODE_OAUTH_TOKEN')}"
     foreign = [f"{name}: theirs" for name in ("x-api-key", "X-Goog-Api-Key", "Api-Key", "Cookie")]
     async with serving(spec) as send:
         line = "POST /v1/files?%6bey=theirs&beta=1"

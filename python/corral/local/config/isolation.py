@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shlex
 import time
 from collections import Counter
@@ -20,14 +21,14 @@ from corral.local.notes import print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
 from corral.runner.forge import tokens
-from corral.runner.network import apis, launch, refusals, relays
+from corral.runner.network import apis, launch, placeholders, refusals, relays
 from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries, parse_url
 from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
 from corral.runner.replies.redaction import LOGIN_FILES, Secrets
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.sandbox.system_files import SSH_KEY
-from corral.runner.vendors.providers import PROVIDERS
-from corral.runner.vendors.registry import find_command_vendor
+from corral.runner.vendors.providers import HEADER_LISTS, PLACEHOLDER, PROVIDERS
+from corral.runner.vendors.registry import VENDORS, find_command_vendor
 
 DAY_S: Final = 86_400
 
@@ -99,6 +100,11 @@ def announce_limits(
     for endpoint in reach.keyed:
         host = apis.locate_host(endpoint)
         lines.append(f"{endpoint.variable} stays outside, and goes only to {host}.")
+        for header, _, _ in placeholders.find_header_secrets([endpoint], variables):
+            lines.append(f"So does the header {header.name} from {header.variable}.")
+    for vendor in VENDORS:
+        if vendor.keyword in plan.vendors:
+            lines += vendor.describe_proxy_losses(variables)
     for forge in agent.forges.values():
         place = f"{forge.url}/{forge.repository}"
         lines.append(f"{forge.variable} stays outside, and goes only to {place}.")
@@ -143,17 +149,22 @@ def _list_readable_secrets(
     if os.path.lexists(plan.home / SSH_KEY):
         yield "its SSH key"
 
-    hidden = {endpoint.variable for endpoint in reach.keyed}
     harmless = {*INHERITED, *proxies.VARIABLES, *(one.url_variable for one in PROVIDERS.values())}
     for name, value in agent.runner.get("environment", {}).items():
         if not Secrets({name: value}).longest_bytes:
             harmless.add(name)
-    if others := sorted(variables.keys() - hidden - harmless):
+    header_lists = {variable for variable, _ in HEADER_LISTS.values()}
+    for name, value in placeholders.hide_keys(reach.keyed, variables).items():
+        if re.fullmatch(rf"{PLACEHOLDER}-\w+", value):
+            harmless.add(name)
+    for endpoint in reach.keyed:
+        harmless |= header_lists & {header.variable for header in endpoint.extra_headers}
+    if others := sorted(variables.keys() - harmless):
         yield ", ".join(others)
     for name, server in agent.runner.get("mcp_servers", {}).items():
         if mcp.list_server_secrets(server) or Secrets({}, settings=server).longest_bytes:
             yield f"the secrets of the MCP server {name}"
-    keys = {name: variables[name].strip() for name in sorted(hidden)}
+    keys = {endpoint.variable: variables[endpoint.variable].strip() for endpoint in reach.keyed}
     yield from key_copies.describe_copies(plan, keys)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from corral.runner.network.apis import KEY_MIN_CHARS
+from corral.runner.network.placeholders import KEY_MIN_CHARS, hide_copies
 from corral.runner.sandbox.confinement import SandboxPlan
 
 SEARCH_MAX_S: Final = 2.0  # of CPU and disk, at each start
@@ -34,8 +34,14 @@ def describe_copies(
             descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
             with os.fdopen(descriptor, "rb") as file:
                 data = file.read(min(os.fstat(descriptor).st_size, FILE_MAX_BYTES))
-            copies += [f"a copy of {name} in {path}" for name, key in sought.items() if key in data]
+            for name, key in sought.items():
+                if key in data and _has_copy(os.fsdecode(data), keys[name]):
+                    copies.append(f"a copy of {name} in {path}")
     return copies
+
+
+def _has_copy(text: str, key: str) -> bool:
+    return hide_copies(text, {"": key}) != text
 
 
 def _list_files(plan: SandboxPlan) -> Iterator[Path]:

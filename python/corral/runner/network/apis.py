@@ -4,17 +4,14 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Final
 from urllib.parse import urlsplit
 
 from corral.core.errors import ConfigError
 from corral.runner.network.hosts import Host, parse_entries, parse_url
 from corral.runner.network.plan import LOGIN_SUFFIX, NetworkPlan
-from corral.runner.vendors.providers import PLACEHOLDER, PROVIDERS, Endpoint
-from corral.runner.vendors.registry import VENDORS
+from corral.runner.vendors.providers import PROVIDERS, Endpoint, read_header_list
+from corral.runner.vendors.registry import VENDORS, find_command_vendor
 from corral.runner.vendors.system_prompt import is_chat_agent
-
-KEY_MIN_CHARS: Final = 8  # a shorter one may be an ordinary word, so copies of it are not sought
 
 
 @dataclass(frozen=True)
@@ -46,7 +43,7 @@ def find_reach(
     keyed = []
     allowed = parse_entries(plan.hosts)
     closed = parse_entries(plan.closed)
-    for endpoint in list_endpoints(command, variables):
+    for endpoint in list_endpoints(command, variables, closed):
         host = locate_host(endpoint)
         if variables.get(endpoint.variable, "").strip():
             keyed.append(endpoint)
@@ -70,19 +67,30 @@ def find_reach(
     return Reach(keyed, allowed, closed, reserved)
 
 
-def list_endpoints(command: Sequence[str], variables: Mapping[str, str]) -> list[Endpoint]:
-    """A key that the operator has given its own server never goes to the provider's."""
+def list_endpoints(
+    command: Sequence[str], variables: Mapping[str, str], closed: Sequence[Host] = ()
+) -> list[Endpoint]:
+    """A key that the operator has given its own server never goes to the provider's.
+
+    The agent's other commands, such as git, learn from its `closed` hosts which keys it hides.
+    """
     endpoints = _list_chat_endpoints(command, variables)
     for vendor in VENDORS:
         endpoints += vendor.list_endpoints(variables)
     taken = {endpoint.variable for endpoint in endpoints}
-    for provider in PROVIDERS.values():
+    for vendor in VENDORS:
+        for endpoint in vendor.list_builtin_endpoints(variables):
+            is_used = vendor is find_command_vendor(command) or locate_host(endpoint) in closed
+            if is_used and endpoint.variable not in taken:
+                endpoints.append(endpoint)
+    for provider_name, provider in PROVIDERS.items():
         url = provider.locate(variables)
+        extra_headers = read_header_list(provider_name, variables)
         has_own_url = bool(variables.get(provider.url_variable, "").strip())
         keys = provider.list_keys(variables)
         for name in keys:
             if has_own_url or name not in taken:
-                endpoints.append(Endpoint(url, name, provider.headers[name]))
+                endpoints.append(Endpoint(url, name, provider.headers[name], extra_headers))
         if has_own_url and not keys:
             endpoints.append(Endpoint(url))
     return list(dict.fromkeys(endpoints))
@@ -109,19 +117,3 @@ def locate_host(endpoint: Endpoint) -> Host:
         hint = "write it as https://HOST[:PORT][/PATH], without a password"
         raise ConfigError(f"isolate: {problem}", hint=hint)
     return host
-
-
-def name_placeholder(variable: str) -> str:
-    """Each key has its own, so that the proxy knows which one a request means."""
-    return f"{PLACEHOLDER}-{variable.lower()}"
-
-
-def hide_keys(keyed: Sequence[Endpoint], variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables with a placeholder for each key, and for each copy of one."""
-    hidden = dict(variables)
-    placeholders = {endpoint.variable: name_placeholder(endpoint.variable) for endpoint in keyed}
-    by_key = {variables[name].strip(): placeholder for name, placeholder in placeholders.items()}
-    for key, placeholder in by_key.items():
-        if len(key) >= KEY_MIN_CHARS:
-            hidden = {name: value.replace(key, placeholder) for name, value in hidden.items()}
-    return hidden | placeholders

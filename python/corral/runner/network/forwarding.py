@@ -18,6 +18,7 @@ from corral.core.failures.waits import parse_retry_after
 from corral.core.http import client
 from corral.core.http.proxies import find_proxy
 from corral.runner.network.hosts import Host, parse_url
+from corral.runner.network.placeholders import hide_copies, restore_secrets
 from corral.runner.network.policy import Policy, ProxyError
 from corral.runner.network.spec import Route
 from corral.runner.network.tunnels import CONNECT_TIMEOUT_S, NEXT_ADDRESS_S
@@ -25,7 +26,6 @@ from corral.runner.protocol.forge_route import ForgeRoute
 
 ERROR_MAX_BYTES: Final = 1024 * 1024
 HEADER_MAX_BYTES: Final = 16 * 1024
-ECHO_MIN_CHARS: Final = 8  # a shorter key may be an ordinary word
 API_METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")  # TRACE echoes the key
 _HOP_HEADER: Final = re.compile(
     r"connection|keep-alive|proxy-.*|te|trailer|transfer-encoding|upgrade|expect|host",
@@ -71,7 +71,7 @@ class Forwarder:
     ) -> web.StreamResponse:
         try:
             if routes:
-                return await self._call_api(_choose_route(routes, request), request)
+                return await self._call_api(_choose_routes(routes, request), request)
             return await self._fetch_plain(request)
         except ProxyError as error:
             return web.Response(status=error.status, reason=str(error), text=f"{error}\n")
@@ -80,14 +80,12 @@ class Forwarder:
             text = f"{cause.text} ({cause.code})" if cause else "the server is unreachable"
             return web.Response(status=HTTPStatus.BAD_GATEWAY, text=f"Corral's proxy: {text}\n")
 
-    async def _call_api(self, route: Route, request: web.BaseRequest) -> web.StreamResponse:
-        headers = [
-            (name, value)
-            for name, value in _copy_headers(request.headers, "accept-encoding")
-            if not _CREDENTIAL_HEADER.fullmatch(name)
-        ]
-        scheme = "Bearer " if route["header"] == "Authorization" else ""
-        headers.append((route["header"], scheme + route["key"]))
+    async def _call_api(
+        self, routes: Sequence[Route], request: web.BaseRequest
+    ) -> web.StreamResponse:
+        route = routes[0]
+        secrets = _list_secrets(route)
+        headers = _replace_credentials(routes, _copy_headers(request.headers, "accept-encoding"))
         path, _, query = request.raw_path.partition("?")
         parameters = [
             parameter
@@ -98,12 +96,12 @@ class Forwarder:
         proxy = find_proxy(route["origin"])
         async with await self._send(request, url, headers, proxy, decodes=True) as response:
             copied = _copy_headers(response.headers, "content-encoding", "content-length")
-            headers = [(name, _hide_key(route, value)) for name, value in copied]
+            headers = [(name, hide_copies(value, secrets)) for name, value in copied]
             if response.status < HTTPStatus.MULTIPLE_CHOICES:
                 return await _stream(request, response, headers)
             self._record_wait(response.headers)
             # Some servers quote a key that they reject.
-            text = _hide_key(route, (await _read_error(response)).decode("latin-1"))
+            text = hide_copies((await _read_error(response)).decode("latin-1"), secrets)
             return web.Response(
                 status=response.status, headers=headers, body=text.encode("latin-1")
             )
@@ -167,8 +165,8 @@ def _create_protocol(handler: Handler) -> web.RequestHandler:
     return server()
 
 
-def _choose_route(routes: Sequence[Route], request: web.BaseRequest) -> Route:
-    """Several keys can share a server. The client's placeholder says which one it means."""
+def _choose_routes(routes: Sequence[Route], request: web.BaseRequest) -> list[Route]:
+    """Several keys can share a server. The one whose placeholder the client sends comes first."""
     if request.headers.get("Upgrade", "").lower() == "websocket":
         raise ProxyError(HTTPStatus.UPGRADE_REQUIRED)  # Codex then uses plain requests
     path = request.raw_path.partition("?")[0]
@@ -177,7 +175,35 @@ def _choose_route(routes: Sequence[Route], request: web.BaseRequest) -> Route:
     if request.method not in API_METHODS or may_climb or not below:
         raise ProxyError(HTTPStatus.FORBIDDEN, "Method or path outside the API")
     sent = {value.removeprefix("Bearer ") for value in request.headers.values()}
-    return next((route for route in below if route["placeholder"] in sent), below[0])
+    return sorted(below, key=lambda route: route["placeholder"] not in sent)
+
+
+def _replace_credentials(routes: Sequence[Route], sent: Headers) -> Headers:
+    """A placeholder becomes its secret only if that gives exactly one of the operator's headers."""
+    known = set()
+    for route in routes:
+        for name, value in (_format_key(route), *route.get("extra_headers", ())):
+            known.add((name.lower(), value))
+    secrets = _list_secrets(routes[0])
+    headers = []
+    for name, value in sent:
+        restored = restore_secrets(value, secrets)
+        if (name.lower(), restored) in known:
+            headers.append((name, restored))
+        elif not _CREDENTIAL_HEADER.fullmatch(name):
+            headers.append((name, value))
+    if routes[0]["header"].lower() not in {name.lower() for name, _ in headers}:
+        headers.append(_format_key(routes[0]))
+    return headers
+
+
+def _format_key(route: Route) -> tuple[str, str]:
+    scheme = "Bearer " if route["header"] == "Authorization" else ""
+    return route["header"], scheme + route["key"]
+
+
+def _list_secrets(route: Route) -> dict[str, str]:
+    return {route["placeholder"]: route["key"], **route.get("secrets", {})}
 
 
 def _copy_headers(headers: Mapping[str, str], *omitted: str) -> Headers:
@@ -186,12 +212,6 @@ def _copy_headers(headers: Mapping[str, str], *omitted: str) -> Headers:
         for name, value in headers.items()
         if not _HOP_HEADER.fullmatch(name) and name.lower() not in omitted
     ]
-
-
-def _hide_key(route: Route, text: str) -> str:
-    if len(route["key"]) < ECHO_MIN_CHARS:
-        return text
-    return text.replace(route["key"], route["placeholder"])
 
 
 async def _read_error(response: aiohttp.ClientResponse) -> bytes:

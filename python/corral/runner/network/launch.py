@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from corral.core.http import proxies
-from corral.runner.network import apis
+from corral.runner.network import apis, placeholders
 from corral.runner.network.hosts import LOCAL_NAMES, Host
 from corral.runner.network.plan import (
     NODE_PRELOAD,
@@ -41,7 +41,7 @@ def isolate_command(
     reach = apis.find_reach(plan, command, variables, logs_in=bool(egress and egress.logs_in))
     inside = {
         name: value
-        for name, value in apis.hide_keys(reach.keyed, variables).items()
+        for name, value in placeholders.hide_keys(reach.keyed, variables).items()
         if not _PROXY_VARIABLE.fullmatch(name)  # the operator's may have a password
     }
     if egress is None:
@@ -50,6 +50,9 @@ def isolate_command(
     keyed = reach.keyed if egress.uses_keys else []
     relays = plan_relays(plan, reach.allowed)
     routes = _plan_routes(keyed, variables, taken={host.port for host in relays})
+    if egress.uses_keys:
+        for vendor in VENDORS:
+            inside |= vendor.spell_out_defaults(inside, keyed)
     command = _direct_to_routes(routes, command, inside)
     inside |= _describe_proxy(inside)
     if egress.uses_keys:
@@ -90,6 +93,7 @@ def _plan_routes(
     ports = {host: host.port for host in hosts if can_keep_port(host)}
     taken = taken | set(ports.values())
     free = (port for port in itertools.count(PROXY_PORT + 1) if port not in taken)
+    secrets = placeholders.list_secrets(keyed, variables)
     routes = []
     for endpoint, host in zip(keyed, hosts, strict=True):
         if host not in ports:
@@ -101,7 +105,9 @@ def _plan_routes(
             path=url.path.rstrip("/"),
             header=endpoint.header,
             key=variables[endpoint.variable].strip(),
-            placeholder=apis.name_placeholder(endpoint.variable),
+            placeholder=placeholders.name_placeholder(endpoint.variable),
+            extra_headers=[(header.name, header.value) for header in endpoint.extra_headers],
+            secrets=secrets,
         )
         routes.append(route)
     return routes

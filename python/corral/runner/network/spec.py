@@ -18,6 +18,8 @@ class Route(TypedDict):
     header: str
     key: str
     placeholder: str
+    extra_headers: NotRequired[list[tuple[str, str]]]  # the operator's, which the agent may send
+    secrets: NotRequired[dict[str, str]]  # by placeholder
 
 
 class Relay(TypedDict):

@@ -18,7 +18,13 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
-from corral.runner.vendors.providers import ISOLATED, PLACEHOLDER, select_variables
+from corral.runner.vendors.providers import (
+    ISOLATED,
+    PLACEHOLDER,
+    PROVIDERS,
+    Endpoint,
+    select_variables,
+)
 from corral.runner.vendors.session_files import (
     SESSION_ID,
     SessionFile,
@@ -40,6 +46,10 @@ _KEY_END_CHARS: Final = 20  # by which Claude recognises an approved key
 _MEMORY_SWITCH: Final = b"CLAUDE_CODE_DISABLE_AUTO_MEMORY"
 # WebFetch first asks api.anthropic.com about the host, whatever the base URL is.
 _NO_PREFLIGHT: Final = {"skipWebFetchPreflight": True}
+# With a base URL, it makes titles and summaries with its main model unless this names another.
+_CHEAP_MODEL_VARIABLE: Final = "ANTHROPIC_DEFAULT_HAIKU_MODEL"
+_CHEAP_MODEL: Final = "claude-haiku-5-5"  # what the preset's version uses without a base URL
+_OLDER_CHEAP_MODEL: Final = "claude-haiku-4-5-20251001"
 _FALLBACK_TITLE: Final = "Auto mode unavailable"
 _FALLBACK_NOTICE: Final = (
     "\n\n> **Auto mode unavailable:** the selected model does not support Auto mode; "
@@ -180,10 +190,15 @@ class Claude(Vendor):
         if _is_behind_proxy(environment):
             settings = as_object(options.get("settings")) or _read_model_settings(environment)
             options["settings"] = settings | _NO_PREFLIGHT
+        variables = {}
         if ISOLATED in environment:
             options["allowedTools"] = [f"mcp__{HOST_SERVER}__{HOST_TOOL}"]
+            if not self._is_recent and self._lacks_cheap_model(environment):
+                variables[_CHEAP_MODEL_VARIABLE] = _OLDER_CHEAP_MODEL
         if not has_timers:
-            options["env"] = claude_work.NO_TIMERS
+            variables |= claude_work.NO_TIMERS
+        if variables:
+            options["env"] = variables
         extension = {"emitRawSDKMessages": wanted, "options": options}
         return {"_meta": {"claudeCode": extension}}
 
@@ -260,6 +275,24 @@ class Claude(Vendor):
         settings = ["--settings", json.dumps(_NO_PREFLIGHT)] if ISOLATED in environment else []
         return ["--cli", *settings, "--resume", session_id]
 
+    def spell_out_defaults(
+        self, environment: Mapping[str, str], keyed: Sequence[Endpoint]
+    ) -> dict[str, str]:
+        return {_CHEAP_MODEL_VARIABLE: _CHEAP_MODEL} if self._lacks_cheap_model(environment) else {}
+
+    def _lacks_cheap_model(self, environment: Mapping[str, str]) -> bool:
+        """Its settings files and ANTHROPIC_SMALL_FAST_MODEL override the variable anyway."""
+        return self._calls_anthropic(environment) and not environment.get(_CHEAP_MODEL_VARIABLE)
+
+    def _calls_anthropic(self, environment: Mapping[str, str]) -> bool:
+        return PROVIDERS[self.provider].is_direct(environment) and not _find_cloud(environment)
+
+    def describe_proxy_losses(self, environment: Mapping[str, str]) -> list[str]:
+        if not self._calls_anthropic(environment):
+            return []
+        loss = "An organisation's server-managed settings for Claude do not apply"
+        return [f"{loss}; copy any deny rules to ~/{SHARED_RULES}."]
+
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
         environment.setdefault("CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC", "1")
         return []
@@ -284,9 +317,8 @@ class Claude(Vendor):
             environment.setdefault(_MEMORY_SWITCH, b"1")
 
     def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
-        for switch, pattern in _CLOUD_KEYS.items():
-            if environment.get(switch, "").lower() in ("1", "true"):
-                return select_variables(pattern, environment) or [switch]
+        if switch := _find_cloud(environment):
+            return select_variables(_CLOUD_KEYS[switch], environment) or [switch]
         return super().list_model_keys(environment, folder)
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
@@ -317,6 +349,14 @@ class Claude(Vendor):
             case {}:
                 return "", None
         return None
+
+
+def _find_cloud(environment: Mapping[str, str]) -> str:
+    """Return the variable that selects a cloud instead of Anthropic's API, or nothing."""
+    for switch in _CLOUD_KEYS:
+        if environment.get(switch, "").lower() in ("1", "true"):
+            return switch
+    return ""
 
 
 def _is_behind_proxy(environment: Mapping[str, str]) -> bool:

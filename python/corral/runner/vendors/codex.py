@@ -29,7 +29,7 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
-from corral.runner.vendors.providers import ISOLATED, PROVIDERS, Endpoint, select_variables
+from corral.runner.vendors.providers import ISOLATED, PROVIDERS, Endpoint, Header, select_variables
 from corral.runner.vendors.session_files import (
     SESSION_ID,
     SessionFile,
@@ -311,7 +311,8 @@ class Codex(Vendor):
             if custom.get("requires_openai_auth") and "env_key" not in custom:
                 names = logins
             if url := custom.get("base_url"):
-                endpoints += [Endpoint(str(url), name) for name in names]
+                headers = tuple(_list_headers(custom, environment))
+                endpoints += [Endpoint(str(url), name, extra_headers=headers) for name in names]
         return endpoints
 
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
@@ -430,3 +431,10 @@ def _read_prompt(entry: Mapping[str, Any]) -> str:
 
 def _read_header(path: Path) -> dict[str, Any]:
     return as_object(next(read_entries(path), {}).get("payload"))
+
+
+def _list_headers(provider: Mapping[str, Any], environment: Mapping[str, str]) -> Iterator[Header]:
+    for name, value in as_object(provider.get("http_headers")).items():
+        yield Header(name, str(value).strip(), "CODEX_CONFIG")
+    for name, variable in as_object(provider.get("env_http_headers")).items():
+        yield Header(name, environment.get(str(variable), "").strip(), str(variable))

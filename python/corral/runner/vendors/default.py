@@ -288,6 +288,24 @@ class Vendor:
         """Return the model servers in variables that only this vendor's agent reads."""
         return []
 
+    def list_builtin_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
+        """Return the servers that it knows by itself, and whose keys no other agent hides."""
+        return []
+
+    def spell_out_defaults(
+        self, environment: Mapping[str, str], keyed: Sequence[Endpoint]
+    ) -> dict[str, str]:
+        """Return variables that keep its defaults once the `keyed` URLs lead to the proxy."""
+        return {}
+
+    def needs_key_selected(self, method: str, environment: Mapping[str, str]) -> bool:
+        """Whether the proxy would make it prefer another login to this one of `key_methods`."""
+        return False
+
+    def describe_proxy_losses(self, environment: Mapping[str, str]) -> list[str]:
+        """Return what the operator must know that it stops doing behind the proxy."""
+        return []
+
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
         """Make it use the base URLs in the variables, and nothing else. Return more arguments."""
         return []

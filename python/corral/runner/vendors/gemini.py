@@ -17,7 +17,8 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
-from corral.runner.vendors.providers import select_variables
+from corral.runner.vendors.providers import ISOLATED, PROVIDERS, select_variables
+from corral.runner.vendors.settings_files import parse_jsonc, read_settings
 
 NAME: Final = "gemini-cli"
 _HOME: Final = ("GEMINI_CLI_HOME", "")
@@ -89,6 +90,16 @@ class Gemini(Vendor):
             "its saved login does not work; the operator must log in with `gemini` again, "
             "or set GEMINI_CLI_HOME to another folder to use the API key"
         )
+
+    def needs_key_selected(self, method: str, environment: Mapping[str, str]) -> bool:
+        """With a base URL and no selected login, it assumes a gateway that has only old models."""
+        if method not in self.key_methods or ISOLATED not in environment:
+            return False
+        home = _SETTINGS.locate_folder(environment)
+        security = as_object(parse_jsonc(read_settings(home / _SETTINGS.name)).get("security"))
+        is_selected = as_object(security.get("auth")).get("selectedType")
+        has_login = any(os.path.lexists(home / file.name) for file in self.login_files)
+        return PROVIDERS[self.provider].is_direct(environment) and not (is_selected or has_login)
 
     def isolate_settings(self, stored: str) -> str:
         """No variable turns its statistics off, and it trusts only root's system settings."""

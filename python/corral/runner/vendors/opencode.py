@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
@@ -17,10 +17,11 @@ from corral.runner.vendors.opencode_models import (
     find_configured_model,
     read_configs,
 )
-from corral.runner.vendors.providers import BEARER, PROVIDERS, Endpoint, select_variables
-from corral.runner.vendors.settings_files import read_settings
+from corral.runner.vendors.providers import BEARER, PROVIDERS, Endpoint, Header, select_variables
+from corral.runner.vendors.settings_files import parse_jsonc, read_settings
 
 _OWN: Final = "opencode/"  # begins the models at opencode.ai
+_OPENROUTER: Final = Endpoint("https://openrouter.ai/api/v1", "OPENROUTER_API_KEY")
 # Patterns for the keys that are not named after their provider.
 _KEYS: Final = {
     "amazon": r"AWS_\w*(KEY|TOKEN)\w*",
@@ -115,27 +116,41 @@ class Opencode(Vendor):
         return parse_object(read_settings(file.locate_folder(environment) / file.name))
 
     def list_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
-        endpoints = []
-        known = {provider.opencode_name: provider for provider in PROVIDERS.values()}
-        config = parse_object(environment.get(CONFIG, ""))
-        for name, entry in as_object(config.get("provider")).items():
-            options = as_object(as_object(entry).get("options"))
-            url = expand_variables(str(options.get("baseURL", "")), environment)
-            package = str(as_object(entry).get("npm", name)).removeprefix("@ai-sdk/")
-            header = next(iter(known[package].headers.values())) if package in known else BEARER
-            keys = VARIABLE.findall(str(options.get("apiKey")))
-            if not keys and name in known:
-                keys = known[name].list_keys(environment)
-            if url:
-                endpoints.append(Endpoint(url, keys[0] if keys else "", header))
-        return endpoints
+        entries = as_object(as_object(_read_config(environment)).get("provider"))
+        endpoints = [_read_endpoint(name, entry, environment) for name, entry in entries.items()]
+        return [endpoint for endpoint in endpoints if endpoint.url]
+
+    def list_builtin_endpoints(self, environment: Mapping[str, str]) -> list[Endpoint]:
+        """With another provider's model, OpenRouter's key is for a tool."""
+        config = _read_config(environment)
+        if config is None:
+            return []
+        model = expand_variables(str(config.get("model", "")), environment)
+        if model and not model.startswith("openrouter/"):
+            return []
+        entry = as_object(config.get("provider")).get("openrouter")
+        endpoint = _read_endpoint("openrouter", entry, environment)
+        if endpoint.url or not environment.get(endpoint.variable, "").strip():
+            return []
+        return [endpoint._replace(url=_OPENROUTER.url)]
+
+    def spell_out_defaults(
+        self, environment: Mapping[str, str], keyed: Sequence[Endpoint]
+    ) -> dict[str, str]:
+        is_proxied = any(endpoint.url == _OPENROUTER.url for endpoint in keyed)
+        if not (is_proxied and self.list_builtin_endpoints(environment)):
+            return {}
+        config = as_object(_read_config(environment))
+        _add_options(config, "openrouter", baseURL=_OPENROUTER.url)
+        return {CONFIG: json.dumps(config)}
 
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
         environment.setdefault("OPENCODE_DISABLE_MODELS_FETCH", "1")
-        config = parse_object(environment.get(CONFIG, ""))
-        if not config and environment.get(CONFIG, "{}").strip() != "{}":  # it may have comments
+        config = _read_config(environment)
+        if config is None:
             return []
-        entries = as_object(config.get("provider"))
+        # Among OpenRouter's models, it would choose one that only draws images.
+        entries = as_object(config.get("provider")).keys() - {"openrouter"}
         wants_own = "OPENCODE_API_KEY" in environment or str(config.get("model")).startswith(_OWN)
         if entries and not wants_own:  # so that it chooses among the operator's providers
             config.setdefault("disabled_providers", ["opencode"])
@@ -144,12 +159,10 @@ class Opencode(Vendor):
             if keys and provider.url_variable in environment:
                 path = provider.opencode_path
                 url = provider.locate(environment).rstrip("/").removesuffix(path) + path
-                entry = as_object(entries.get(provider.opencode_name))
-                options = {"baseURL": url, "apiKey": environment[keys[0]]}
-                options |= as_object(entry.get("options"))
-                entries[provider.opencode_name] = entry | {"options": options}
-        if entries:
-            environment[CONFIG] = json.dumps(config | {"provider": entries})
+                key = environment[keys[0]]
+                _add_options(config, provider.opencode_name, baseURL=url, apiKey=key)
+        if config:
+            environment[CONFIG] = json.dumps(config)
         return []
 
     def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
@@ -165,6 +178,44 @@ class Opencode(Vendor):
         is_patch = "diff" in as_object(tool_call.get("rawInput"))
         is_complete = len(list_diffs(tool_call)) == max(len(_list_patched_files(tool_call)), 1)
         return ("diff", "files", "filepath") if is_patch and is_complete else ()
+
+
+def _read_config(environment: Mapping[str, str]) -> dict[str, Any] | None:
+    """Return the settings in its variable, or None if they cannot be parsed."""
+    text = environment.get(CONFIG, "")
+    config = parse_jsonc(text)
+    return config if config or "".join(text.split()) in ("", "{}") else None
+
+
+def _add_options(config: dict[str, Any], provider: str, **defaults: str) -> None:
+    entries = as_object(config.get("provider"))
+    entry = as_object(entries.get(provider))
+    entries[provider] = entry | {"options": defaults | as_object(entry.get("options"))}
+    config["provider"] = entries
+
+
+def _read_endpoint(name: str, entry: object, environment: Mapping[str, str]) -> Endpoint:
+    """Read a provider's settings. The URL is empty if they name none."""
+    known = {provider.opencode_name: provider for provider in PROVIDERS.values()}
+    options = as_object(as_object(entry).get("options"))
+    url = expand_variables(str(options.get("baseURL", "")), environment)
+    package = str(as_object(entry).get("npm", name)).removeprefix("@ai-sdk/")
+    header = next(iter(known[package].headers.values())) if package in known else BEARER
+    keys = VARIABLE.findall(str(options.get("apiKey")))
+    if not keys and name in known:
+        keys = known[name].list_keys(environment)
+    if name == "openrouter" and "apiKey" not in options:
+        keys = [_OPENROUTER.variable]
+    extra_headers = tuple(_list_headers(options, environment))
+    return Endpoint(url, keys[0] if keys else "", header, extra_headers)
+
+
+def _list_headers(options: Mapping[str, Any], environment: Mapping[str, str]) -> Iterator[Header]:
+    for name, text in as_object(options.get("headers")).items():
+        value = expand_variables(str(text), environment).strip()
+        if "{file:" not in value:  # only opencode expands that
+            for variable in VARIABLE.findall(str(text)) or [CONFIG]:
+                yield Header(name, value, variable)
 
 
 def _list_patched_files(tool_call: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -10,6 +10,12 @@ BEARER: Final = "Authorization"
 PLACEHOLDER: Final = "corral-dummy-key"  # begins what an agent gets instead of a key
 ISOLATED: Final = "CORRAL_ISOLATED"  # this variable is set where the network is closed
 
+# By provider, the variable in which its agent takes further headers, and what separates them.
+HEADER_LISTS: Final = {
+    "anthropic": ("ANTHROPIC_CUSTOM_HEADERS", r"\n"),
+    "gemini": ("GEMINI_CLI_CUSTOM_HEADERS", r",(?=\s*[\w.-]+\s*:)"),
+}
+
 
 class Provider(NamedTuple):
     url: str
@@ -26,6 +32,19 @@ class Provider(NamedTuple):
     def locate(self, environment: Mapping[str, str]) -> str:
         return environment.get(self.url_variable, "").strip() or self.url
 
+    def is_direct(self, environment: Mapping[str, str]) -> bool:
+        """Whether there is a key, and it goes to the provider and not to a gateway."""
+        is_own_url = self.locate(environment).rstrip("/") == self.url
+        return is_own_url and bool(self.list_keys(environment))
+
+
+class Header(NamedTuple):
+    """A header that the operator has an agent send, and the variable in which its value is."""
+
+    name: str
+    value: str
+    variable: str
+
 
 class Endpoint(NamedTuple):
     """A base URL from the operator's settings, and the variable with its key, if there is one."""
@@ -33,6 +52,7 @@ class Endpoint(NamedTuple):
     url: str
     variable: str = ""
     header: str = BEARER
+    extra_headers: tuple[Header, ...] = ()
 
 
 PROVIDERS: Final[dict[str, Provider]] = {
@@ -46,11 +66,21 @@ PROVIDERS: Final[dict[str, Provider]] = {
     )
     for name, entry in json.loads(Path(__file__).with_suffix(".json").read_bytes()).items()
 }
-# The keys of other well-known providers, for which there is no proxy.
+# The keys of other well-known providers, which have no variable for a base URL.
 _OTHER_KEY: Final = re.compile(
     "(AZURE|AZURE_OPENAI|CEREBRAS|COHERE|DASHSCOPE|DEEPINFRA|DEEPSEEK|FIREWORKS|GOOGLE|GROQ|LITELLM"
     "|LLM|MINIMAX|MISTRAL|MOONSHOT|NVIDIA|OLLAMA|OPENCODE|OPENROUTER|TOGETHER|XAI|ZHIPU)_API_KEY"
 )
+
+
+def read_header_list(provider: str, environment: Mapping[str, str]) -> tuple[Header, ...]:
+    if provider not in HEADER_LISTS:
+        return ()
+    variable, separator = HEADER_LISTS[provider]
+    entries = [entry.partition(":") for entry in re.split(separator, environment.get(variable, ""))]
+    return tuple(
+        Header(name.strip(), value.strip(), variable) for name, colon, value in entries if colon
+    )
 
 
 def find_key_provider(variable: str) -> str:

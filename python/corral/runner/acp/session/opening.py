@@ -71,10 +71,12 @@ class SessionOpener:
         environment: Mapping[str, str],
     ) -> _Result:
         """Run the step. If it needs a login, select the agent's API key and run it once more."""
+        method = _find_key_method(hello.get("authMethods"), environment)
+        if method and any(vendor.needs_key_selected(method, environment) for vendor in VENDORS):
+            await self.call("authenticate", methodId=method)
         try:
             return await step()
         except LoginRequiredError:
-            method = _find_key_method(hello.get("authMethods"), environment)
             if method is None:
                 raise
             for vendor in VENDORS:
