@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from corral.local.servers.wait import until
+from tests.contract.local.kit import WAIT_S
 from tests.crash.test_real_isolation import KEY, REGISTRY, list_options, run, say, start_mocks
 from tests.crash.test_real_sandbox import open_shell
 from tests.crash.test_real_work import call
@@ -44,11 +46,19 @@ def lab():
         yield made
 
 
-def take_calls(lab):
-    log = lab.root / "model/calls.jsonl"
-    calls = [json.loads(line) for line in log.read_text().splitlines()]
-    log.unlink()
-    return calls
+def read_calls(lab):
+    *complete, _ = (lab.root / "model/calls.jsonl").read_text().split("\n")
+    return [json.loads(line) for line in complete]
+
+
+def wait_for_side_model(lab):
+    """Each agent has a second model, for titles or routing. Return all models."""
+
+    def list_models():
+        return {one["model"] for one in read_calls(lab) if one["model"]}
+
+    until(lambda: len(list_models()) > 1, WAIT_S, "a call of the second model")
+    return list_models()
 
 
 def observe(lab, agent, variable, flag):
@@ -67,13 +77,15 @@ def observe(lab, agent, variable, flag):
             assert (lab.work / "forbidden").exists() == is_warned
             fetch = call("WebFetch", url=f"https://{REGISTRY}/page", prompt="read")
             assert "A title" in say(lab, shell, "--answer=yes", fetch)
+        wait_for_side_model(lab)
     shutil.rmtree(lab.home / "up")
     seen = set()
-    for one in take_calls(lab):
+    for one in read_calls(lab):
         seen.add(one["url"])
         if one["model"]:
             assert KEY in str(one["headers"])
             seen |= {f"{one['model']} {feature}" for feature in one["features"]}
+    (lab.root / "model/calls.jsonl").unlink()
     return seen
 
 
@@ -101,6 +113,14 @@ def test_isolation_changes_only_what_the_manual_names(lab, agent, variable):
     assert {loss for loss in sandboxed - isolated if not re.search(named, loss)} == set()
 
 
+def test_claudes_settings_choose_its_cheap_model(lab):
+    write(lab.work / ".claude/settings.json", {"env": {"ANTHROPIC_DEFAULT_HAIKU_MODEL": "own"}})
+    shell = open_shell(lab)
+    with shell.up("--isolate", "--preset=claude", *list_options(lab, "CLAUDE_CODE_OAUTH_TOKEN")):
+        run(lab, shell, "true")
+        assert "own" in wait_for_side_model(lab)
+
+
 def test_a_gateway_gets_the_operators_headers_and_model(lab):
     model = "lmstudio-community/coder"
     variables = {
@@ -114,7 +134,7 @@ def test_a_gateway_gets_the_operators_headers_and_model(lab):
     with shell.up("--isolate", "--preset=claude", *options):
         run(lab, shell, "env >variables")
     assert KEY not in (lab.work / "variables").read_text()
-    for one in take_calls(lab):
+    for one in read_calls(lab):
         sent = [one["headers"][name] for name in ("authorization", "x-litellm-api-key", "x-team")]
         assert sent == ["Bearer lmstudio", f"Bearer {KEY}", "shop"]
         assert one["model"] == model

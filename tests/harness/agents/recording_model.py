@@ -16,14 +16,14 @@ MANAGED = {"uuid": "1", "checksum": "1", "settings": {"permissions": {"deny": ["
 
 
 class Handler(scripted_model.Handler):
-    def do_GET(self):
+    def do_GET(self):  # noqa: N802
         self.record({})
         if self.path == "/api/claude_code/settings":
             self.send_json(MANAGED)
         else:
             super().do_GET()
 
-    def do_POST(self):
+    def do_POST(self):  # noqa: N802
         data = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         body = parse_object(data.decode(errors="replace"))
         if not self.record(body)["model"]:
