@@ -49,7 +49,11 @@ _NO_PREFLIGHT: Final = {"skipWebFetchPreflight": True}
 # With a base URL, it makes titles and summaries with its main model unless this names another.
 _CHEAP_MODEL_VARIABLE: Final = "ANTHROPIC_DEFAULT_HAIKU_MODEL"
 _CHEAP_MODEL: Final = "claude-haiku-5-5"  # what the preset's version uses without a base URL
-_OLDER_CHEAP_MODEL: Final = "claude-haiku-4-5-20251001"
+# An older version has another, and also turns its tool search off.
+_OLDER_DEFAULTS: Final = {
+    _CHEAP_MODEL_VARIABLE: "claude-haiku-4-5-20251001",
+    "ENABLE_TOOL_SEARCH": "true",
+}
 _FALLBACK_TITLE: Final = "Auto mode unavailable"
 _FALLBACK_NOTICE: Final = (
     "\n\n> **Auto mode unavailable:** the selected model does not support Auto mode; "
@@ -190,11 +194,11 @@ class Claude(Vendor):
         if _is_behind_proxy(environment):
             settings = as_object(options.get("settings")) or _read_model_settings(environment)
             options["settings"] = settings | _NO_PREFLIGHT
-        variables = {}
+        variables: dict[str, str] = {}
         if ISOLATED in environment:
             options["allowedTools"] = [f"mcp__{HOST_SERVER}__{HOST_TOOL}"]
-            if not self._is_recent and self._lacks_cheap_model(environment):
-                variables[_CHEAP_MODEL_VARIABLE] = _OLDER_CHEAP_MODEL
+            if not self._is_recent:
+                variables = self._select_defaults(_OLDER_DEFAULTS, environment)
         if not has_timers:
             variables |= claude_work.NO_TIMERS
         if variables:
@@ -278,11 +282,15 @@ class Claude(Vendor):
     def spell_out_defaults(
         self, environment: Mapping[str, str], keyed: Sequence[Endpoint]
     ) -> dict[str, str]:
-        return {_CHEAP_MODEL_VARIABLE: _CHEAP_MODEL} if self._lacks_cheap_model(environment) else {}
+        return self._select_defaults({_CHEAP_MODEL_VARIABLE: _CHEAP_MODEL}, environment)
 
-    def _lacks_cheap_model(self, environment: Mapping[str, str]) -> bool:
-        """Its settings files and ANTHROPIC_SMALL_FAST_MODEL override the variable anyway."""
-        return self._calls_anthropic(environment) and not environment.get(_CHEAP_MODEL_VARIABLE)
+    def _select_defaults(
+        self, defaults: Mapping[str, str], environment: Mapping[str, str]
+    ) -> dict[str, str]:
+        """The operator's gateway or variable wins. Its settings files override variables anyway."""
+        if not self._calls_anthropic(environment):
+            return {}
+        return {name: value for name, value in defaults.items() if not environment.get(name)}
 
     def _calls_anthropic(self, environment: Mapping[str, str]) -> bool:
         return PROVIDERS[self.provider].is_direct(environment) and not _find_cloud(environment)
