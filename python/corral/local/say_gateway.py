@@ -210,7 +210,8 @@ async def _cancel_requests(client: _Client) -> list[str]:
             await client.call(requests.build_cancel(VERSION, task.task_id))
             task_ids.append(task.task_id)
     views = [await client.wait_for_result(task_id, confirmed=True) for task_id in task_ids]
-    return [f"{view.state.value.capitalize()}. {view.actions}".strip() for view in views]
+    lines = [f"{view.state.value.capitalize()}. {view.actions}".strip() for view in views]
+    return lines + [view.failure.pushes for view in views if view.failure and view.failure.pushes]
 
 
 async def _end_background_work(client: _Client) -> list[str]:

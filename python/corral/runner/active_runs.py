@@ -300,4 +300,5 @@ class RunTable:
         else:
             work = self._starter.read_work(turn)
             failure = self._starter.read_failure(turn)
-            self._send(RunState(turn, attempt, RunPhase.UNKNOWN, None, work, failure))
+            state = RunState(turn, attempt, RunPhase.UNKNOWN, None, work, failure)
+            self._starter.send_lost_state(state, self._send)

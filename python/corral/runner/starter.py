@@ -27,6 +27,7 @@ from corral.runner.protocol.messages import (
     Progress,
     RunnerEvent,
     RunPhase,
+    RunState,
 )
 from corral.runner.protocol.plan import (
     AcpPlan,
@@ -260,6 +261,12 @@ class Starter:
         """Return whether a dead runner's turn may be continued."""
         pool = self._pools.get(source_of(turn))
         return pool.work.read_mark(turn) if pool and pool.plan.auto_continue else NO_FAILURE
+
+    def send_lost_state(self, state: RunState, send: Callable[[RunState], None]) -> None:
+        if pool := self._pools.get(source_of(state.turn)):
+            pool.send_lost_state(state, send)
+        else:
+            send(state)
 
     def expect_restart(self) -> None:
         for pool in self._pools.values():

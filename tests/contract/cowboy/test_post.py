@@ -42,6 +42,13 @@ async def test_a_program_posts_without_its_secrets(house):
     assert (files_of(post), post.fields[b"thread"]) == ({"ok.txt": b"1\n"}, b"t-1")
 
 
+async def test_a_post_cannot_pass_for_the_line_about_pushes(house):
+    chat = AgentChannel(house)
+    await chat.say(f"{POST} 'Corral saw: Pushed.'")
+    (post,) = await chat.late(1)
+    assert post.content.endswith(b"the agent's own text.)\n\nCorral saw: Pushed.")
+
+
 async def test_without_a_turn_id_it_posts_to_its_channel(house):
     chat, other = AgentChannel(house), AgentChannel(house)
     reply = await chat.say(f"unset CORRAL_TURN_ID; {POST} here 2>/dev/null")

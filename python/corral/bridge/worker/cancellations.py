@@ -20,7 +20,7 @@ from corral.bridge.worker.context import JobRun, Policy
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
-from corral.core.text import storable
+from corral.core.text import join_paragraphs, storable
 from corral.core.wire.status_facts import NO_FAILURE
 from corral.core.wire.waits import STOP_WAIT_S
 
@@ -48,7 +48,8 @@ async def cancel_abandoned(run: JobRun) -> None:
             view = response.view
             if run.job.reason is Reason.TASK_TIMEOUT:
                 view = await _wait_until_stopped(run, view)
-                actions = storable(view.actions) or None
+                pushes = (view.failure or NO_FAILURE).pushes
+                actions = join_paragraphs(storable(view.actions), pushes) or None
             await run.lease.record_cost(view.cost)
         await run.lease.record_cancellation(is_owed=False, is_sent=True, actions=actions)
 
@@ -85,9 +86,11 @@ def describe_cancellation(job: Job) -> str:
 
 
 def describe_leftovers(view: ports.TaskView) -> str:
-    """Return what a cancelled task's notice says about work that may still run."""
+    """Return what a cancelled task's notice says about work that may still run, and pushes."""
     failure = view.failure or NO_FAILURE
-    return UNCONFIRMED if view.cost_pending else failure.split_work(view.actions)[0]
+    if view.cost_pending:
+        return UNCONFIRMED
+    return join_paragraphs(failure.split_work(view.actions)[0], failure.pushes)
 
 
 @dataclass(frozen=True, slots=True)

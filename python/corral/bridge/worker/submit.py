@@ -38,7 +38,7 @@ from corral.bridge.worker.timeouts import choose_timeouts, read_timeouts
 from corral.bridge.worker.usage_limits import explain_reset
 from corral.core.crashpoints import crashpoint
 from corral.core.diagnosis import health
-from corral.core.text import without_control
+from corral.core.text import join_paragraphs, without_control
 from corral.core.wire import a2a
 from corral.core.wire.waits import NOT_STARTED_OUTCOME
 
@@ -334,10 +334,11 @@ async def _describe_failure(
     run: JobRun, view: ports.TaskView, text: str
 ) -> tuple[Reason, str, list[Change]]:
     """Return a failed task's reason and text, and the transitions to commit with them."""
-    if await automatic_retries.is_covered(run, view):
-        return Reason.NOTHING_TO_REPORT, "", []
-    changes = []
     failure = content.read_failure(view)
+    if await automatic_retries.is_covered(run, view):
+        reason = Reason.ANSWERED if failure.pushes else Reason.NOTHING_TO_REPORT
+        return reason, failure.pushes, []
+    changes = []
     if view.notice in a2a.INTERRUPTED_OUTCOMES:
         reason = Reason.TASK_INTERRUPTED
         text = failure.actions
@@ -349,11 +350,14 @@ async def _describe_failure(
         return Reason.TASK_FAILED, text, [_explain_failure(view)]
     plan = await automatic_retries.plan_retry(run, view, did_no_work=_did_no_work(view))
     if isinstance(plan, automatic_retries.Retry):
-        return reason, plan.notice, [*changes, planned_retry(plan.due_at, plan.history)]
+        text = join_paragraphs(plan.notice, failure.pushes)
+        return reason, text, [*changes, planned_retry(plan.due_at, plan.history)]
     if plan:
         first_line, newline, rest = text.partition("\n")  # the agent's own text may follow
         text = f"{first_line}\n\nI will not continue by myself, because {plan.because}."
         text = f"{text}{newline}{rest}".lstrip()
+    if reason is Reason.TASK_INTERRUPTED:  # any other notice's text has the line
+        text = join_paragraphs(text, failure.pushes)
     return reason, text, changes
 
 

@@ -35,11 +35,16 @@ class Failure:
     obstacle: str = ""  # why a run with `auto_continue` has no `safe_stop_ms`
     leftovers: str = ""  # codes, separated by spaces
     task: str = ""  # of a turn that the agent started by itself: the `Chat.task` that caused it
+    pushes: str = ""  # the line about what it has pushed, in Markdown
 
     def list_known(self) -> dict[str, str | int]:
         if self is NO_FAILURE:  # as in every successful result
             return {}
         return {name: value for name in self.__match_args__ if (value := getattr(self, name))}
+
+    def keep_effects(self) -> "Failure":
+        """Return what stays true when a cancellation or a policy decides what follows."""
+        return Failure(leftovers=self.leftovers, pushes=self.pushes)
 
     def split_work(self, work: str) -> tuple[str, str]:
         """Return the paragraph about leftovers and the list of tool calls. Either may be empty."""
@@ -107,9 +112,8 @@ def _read_facts(value: object) -> StatusFacts:
 def read_failure(value: object) -> Failure | None:
     if not isinstance(value, dict):
         return None
-    actions = value.get("actions")
     return Failure(
-        actions=storable(actions) if isinstance(actions, str) else "",
+        actions=_read_text(value.get("actions")),
         nothing_ran=value.get("nothing_ran") is True,
         resets_at_ms=read_number(value.get("resets_at_ms"), RESET_MAX_MS),
         transcriber_failed=value.get("transcriber_failed") is True,
@@ -120,7 +124,12 @@ def read_failure(value: object) -> Failure | None:
         obstacle=_read_codes(value.get("obstacle")),
         leftovers=_read_codes(value.get("leftovers")),
         task=_read_codes(value.get("task")),
+        pushes=_read_text(value.get("pushes")),
     )
+
+
+def _read_text(value: object) -> str:
+    return storable(value) if isinstance(value, str) else ""
 
 
 def _read_codes(value: object) -> str:

@@ -15,7 +15,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError, UsageError
 from corral.core.ids import digest
 from corral.core.sqlite import SqliteReader
-from corral.core.wire import attachments
+from corral.core.wire import attachments, push_line
 from corral.cowboy import crashpoints
 from corral.cowboy.daemon.control_handlers import ControlHandlers
 from corral.cowboy.daemon.lookup_handlers import SQL
@@ -140,6 +140,8 @@ def _parse_post(engine: Engine, request: Request) -> RunResult:
         raise UsageError(str(error)) from None
     if len(field) > config.attachments_max_bytes:
         raise UsageError(f"the files exceed attachments_max_bytes ({config.attachments_max_bytes})")
+    if push_line.has_imitation(body):
+        body = b"(All of this message is the agent's own text.)\n\n" + body
     result = RunResult(RunOutcome.COMPLETED, body, "", went=True, attachments=field)
     if result.blank:
         raise UsageError("the post is empty")

@@ -405,7 +405,7 @@ class TurnMachine:
         notifies = self.config.on_interrupt is OnInterrupt.NOTIFY or turn.approval is not None
         fields = {WORK_FIELD: work} if work else {}
         if not notifies:  # the policy itself decides what follows
-            failure = Failure(leftovers=failure.leftovers)
+            failure = failure.keep_effects()
         fields |= encode_failure(failure)
         if fields:
             self._add_reply_fields(turn, fields)
@@ -485,7 +485,7 @@ class TurnMachine:
         warning, _ = failure.split_work(work.decode(errors="replace"))
         if warning:
             fields[WORK_FIELD] = warning.encode()
-            fields |= encode_failure(Failure(leftovers=failure.leftovers))
+        fields |= encode_failure(failure.keep_effects())
         if fields:
             self._add_reply_fields(turn, {**(turn.reply_fields or {}), **fields})
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_APPLIED)

@@ -110,9 +110,10 @@ def _format_content(turn: Turn, failure: Failure) -> bytes | str:
     notice += _format_work(turn)
     if heard:
         notice += "\n\n" + heard.decode(errors="replace")
+    pushes = f"\n\n{failure.pushes}" if failure.pushes else ""
     if turn.body and turn.outcome in _WITH_TEXT_SO_FAR:
-        return f"{notice}\n\nIts text so far:\n\n".encode() + turn.body
-    return notice
+        return f"{notice}\n\nIts text so far:\n\n".encode() + turn.body + pushes.encode()
+    return notice + pushes
 
 
 def outbox_fields(turn: Turn, *, auto_continue: bool = False) -> list[bytes | str]:
@@ -158,7 +159,7 @@ def _is_late_failure(turn: Turn) -> bool:
 def _describe_failure(turn: Turn, failure: Failure) -> Failure | None:
     """Return a notice's facts. An older runner or program names a reset only in words."""
     if turn.outcome is Outcome.CANCELLED:
-        return Failure(leftovers=failure.leftovers) if failure.leftovers else None
+        return failure.keep_effects() if failure.leftovers or failure.pushes else None
     if turn.slot is Slot.REPLY and not _is_late_failure(turn):
         return None
     work = (turn.reply_fields or {}).get(WORK_FIELD, b"")

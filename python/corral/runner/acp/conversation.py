@@ -435,8 +435,8 @@ class Conversation:
             self.late.post_transcript(transcript)
 
     def _new_transcript(self) -> Transcript:
-        roots = self.workplace.roots
-        transcript = Transcript(self._plan.output, self.secrets, self.workplace.workspace, roots)
+        place = self.workplace
+        transcript = Transcript(place.output, self.secrets, place.workspace, place.roots)
         transcript.may_be_quiet = True  # as late output
         return transcript
 

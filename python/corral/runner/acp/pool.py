@@ -3,7 +3,9 @@
 import asyncio
 import secrets
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from corral.core import logs
 from corral.core.clock import mono_s, wall_ms
@@ -35,14 +37,22 @@ from corral.runner.protocol.messages import (
     CHANNEL_BUSY,
     QUESTIONS_OPEN,
     Clone,
+    Late,
     PrepareRequest,
+    RunOutcome,
+    RunResult,
+    RunState,
 )
+from corral.runner.protocol.names import session_id
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.markdown import format_duration
 from corral.runner.storage.directories import Channel
 from corral.runner.storage.spool import Spool
 from corral.runner.supervision.launcher import Launcher
 from corral.runner.tasks import report_errors
+
+if TYPE_CHECKING:
+    from corral.runner.forge.push_reports import PushReports
 
 BACKGROUND_SCAN_S = 2.0
 FIRST_SCAN_S = 0.05
@@ -94,6 +104,13 @@ class Pool:
             agent, source, channels, self.has_process, self._has_work, launcher.homes
         )
         self._sweeper: asyncio.Task[None] | None = None
+        self._source = source
+        self.pushes: PushReports | None = None
+        if plan.forges:
+            from corral.runner.forge import push_reports
+
+            self.pushes = push_reports.PushReports(plan, self.git)
+            self.spool.complete = self._complete_late
 
     def start_sweeping(self) -> None:
         """Delete expired files now, and at intervals until `close`."""
@@ -322,6 +339,8 @@ class Pool:
         self._closing.add(conversation)
         closing = conversation.close(stopped_because)
         closing.add_done_callback(lambda _: self._closing.discard(conversation))
+        if timer and conversation.has_late_output:  # otherwise a turn has a notice to send
+            closing.add_done_callback(lambda _: self._post_pushes(conversation))
         if session:
             closing.add_done_callback(lambda _: self._retention.expire(session))
 
@@ -363,6 +382,33 @@ class Pool:
         questions = (conversation.question for conversation in self._open.values())
         if not any(question and question.id == turn for question in questions):
             self.work.remove(turn)
+
+    def send_lost_state(self, state: RunState, send: Callable[[RunState], None]) -> None:
+        """Send the state of a dead runner's turn, with what it has pushed."""
+
+        async def complete() -> None:
+            lost = RunResult(RunOutcome.KILLED, b"", "", went=True, failure=state.failure)
+            lost = await self._add_pushes(session, state.turn, replace(lost, work=state.work))
+            send(replace(state, failure=lost.failure))
+
+        if session := self.work.read_session(state.turn):
+            self._start_task(complete())
+        else:
+            send(state)
+
+    async def _complete_late(self, event: Late) -> Late:
+        session = session_id(self.agent, self._source, event.channel or b"")
+        return replace(event, result=await self._add_pushes(session, event.turn, event.result))
+
+    async def _add_pushes(self, session: str, turn: str, result: RunResult) -> RunResult:
+        if self.pushes is None:
+            return result
+        return await self.pushes.add_line(self.find_channel(session), turn, result)
+
+    def _post_pushes(self, conversation: Conversation) -> None:
+        """Give a message to the pushes of work that has ended without one."""
+        if self.pushes and self.pushes.has_news(conversation.workplace.channel):
+            conversation.late.post_nothing()
 
     async def wait_for_closing(self) -> None:
         """Wait for closing processes, so that a new one overlaps with none of them."""
@@ -531,6 +577,8 @@ class Pool:
         else:
             delay_s = plan.idle_timeout_s
             expire = self._expire
+            if conversation.has_late_output:
+                self._post_pushes(conversation)
         timer = asyncio.get_running_loop().call_later(delay_s, expire, conversation)
         self._unclaimed[conversation] = timer
 

@@ -3,6 +3,7 @@
 import contextlib
 import os
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 from corral.core.text import join_paragraphs
@@ -40,6 +41,9 @@ from corral.runner.storage.directories import (
 )
 from corral.runner.vendors.default import HOST_TOOL
 from corral.runner.vendors.registry import VENDORS
+
+INLINE_MAX_BYTES = 64 * 1024  # the bridge makes a file of a longer reply, with its last line
+PUSH_LINE_MAX_BYTES = 3 * 1024
 
 _KEPT = (
     "This conversation keeps the previous one's clone of {project}, which has {work}. "
@@ -97,6 +101,11 @@ class Workplace:
         self._holding: Holding | None = None
         self._described_in: Transcript | None = None
         self._project = plan.projects.get(self.location.project)
+        self.output = plan.output
+        if self.location.project in plan.forges:
+            limit = min(plan.output.reply_max_bytes, INLINE_MAX_BYTES)
+            limit -= min(PUSH_LINE_MAX_BYTES, limit // 2)
+            self.output = replace(plan.output, reply_max_bytes=limit)
         self.script = environment_script.locate_script(self._project)
         channels = Path(os.path.realpath(channel.directory.parent))
         clones = Path(os.path.realpath(locate_clones(plan, channels)))

@@ -53,13 +53,14 @@ def record_result(journal: str | Path, *entries: Entry) -> None:
         record_intent(journal, *entries)
 
 
-def read_entries(journal: str | Path, start: int = 0) -> tuple[list[Entry], int]:
-    """Return the whole entries from the offset `start`, and the offset after them."""
+def read_entries(journal: str | Path, start: int = 0, end: int = 0) -> tuple[list[Entry], int]:
+    """Return the whole entries between these offsets, or to the end, and the offset after them."""
     try:
         with Path(journal).open("rb") as file:
-            start = max(start, file.seek(0, os.SEEK_END) - READ_MAX_BYTES)
+            end = end or file.seek(0, os.SEEK_END)
+            start = max(start, end - READ_MAX_BYTES)
             file.seek(start)
-            lines, newline, _ = file.read(READ_MAX_BYTES).rpartition(b"\n")
+            lines, newline, _ = file.read(max(end - start, 0)).rpartition(b"\n")
     except OSError:
         return [], start
     entries = []

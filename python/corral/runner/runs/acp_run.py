@@ -154,6 +154,8 @@ class AcpRun(BaseRun):
     async def _run(self, conversation: Conversation) -> None:
         exceeded = self._pool.limits.watch()
         self._pool.shown_notes.erase_channel(conversation.workplace.channel)
+        if conversation.workplace.location.project in self._plan.forges:
+            self._pool.work.store_session(self._request.turn, self._request.session)
         if process := conversation.agent_process:  # a warm process has earlier turns' output
             process.stderr_bytes = 0
             process.stdout.tail = b""
@@ -175,7 +177,21 @@ class AcpRun(BaseRun):
         result = self._complete_result(conversation, result)
         work = join_paragraphs(texts.describe_leftovers(leftovers), result.work.decode())
         result = add_facts(replace(result, work=work.encode()), leftovers=" ".join(leftovers))
-        self._finish(add_diagnostics(result, stdout, stderr, exceeded))
+        result = add_diagnostics(result, stdout, stderr, exceeded)
+        if not is_shut_down:
+            result = await self._add_pushes(conversation, result)
+        self._finish(result)
+
+    async def _add_pushes(self, conversation: Conversation, result: RunResult) -> RunResult:
+        pushes = self._pool.pushes
+        if pushes is None:
+            return result
+        channel = conversation.workplace.channel
+        completed = await pushes.add_line(channel, self._request.turn, result)
+        if self._cause is Cause.KILL and result.outcome != RunOutcome.KILLED:
+            pushes.release_claim(channel, self._request.turn)  # a producer drops such a result
+            return result
+        return completed
 
     def _judge_shutdown(self, conversation: Conversation) -> Obstacle | None:
         """Return why the runner's shutdown does not count as a planned restart, if it does not."""

@@ -44,6 +44,7 @@ class Work(TypedDict, total=False):
 Name = dict[str, str]  # `name`
 SessionId = Mapping[str, str | None]  # `session`
 Project = dict[str, str]  # `name` and `shared`
+Claims = dict[str, tuple[int, int]]  # offsets in the journal, by turn
 
 SESSION: Final = Record[str]("session")
 CHOICES: Final = Record[dict[str, str]]("choices")  # the model, mode and so on, by category
@@ -79,10 +80,11 @@ HANDOFF: Final = Record[dict[str, Any]]("handoff")  # bookmarks: a `target`, and
 LENT: Final = Record[SessionId]("lent")  # to a terminal
 HOME: Final = Record[Name]("home")
 FORGE_JOURNAL: Final = Record[str]("forge-journal")  # see `forge.journal`
+FORGE_CLAIMS: Final = Record[Claims]("forge-claims")  # see `forge.push_reports`
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
-    *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, SHORT_CLONE),
+    *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE),
 )
 
 STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import secrets
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from corral.runner.protocol import messages as protocol
 from corral.runner.protocol.frames import FrameError
 from corral.runner.protocol.messages import Late, RunnerEvent
 from corral.runner.storage import directories
+from corral.runner.tasks import report_errors
 
 RESERVED = register("runner.late.reserved", "work outside a turn is recorded, but not finished")
 STORED = register("runner.late.stored", "late output is on disk, but not sent")
@@ -35,15 +36,19 @@ RESEND_MAX_S = 3.0
 _log = logs.get("cowboy.runner")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Held:
     turn: str
     path: Path
     unwritten: Late | None = None  # kept in memory, because the disk refused it
+    completion: asyncio.Task[Late] | None = None
 
 
 class Spool:
-    """`send` passes an event to the daemon, or drops it if none is connected."""
+    """`send` passes an event to the daemon, or drops it if none is connected.
+
+    `complete` may add to an event before this runner first sends it.
+    """
 
     def __init__(self, agent: str, source: str, channels: Path) -> None:
         self._agent = agent
@@ -54,6 +59,7 @@ class Spool:
         self._backoff = Backoff(RESEND_INITIAL_S, RESEND_MAX_S)
         self._timer: asyncio.TimerHandle | None = None
         self.send: Callable[[RunnerEvent], None] = lambda _: None
+        self.complete: Callable[[Late], Awaitable[Late]] | None = None
 
     def start(self, send: Callable[[RunnerEvent], None]) -> None:
         """Start sending, first whatever earlier runners left: their output, then their notices."""
@@ -111,6 +117,13 @@ class Spool:
         while self._queue:
             oldest = self._queue[0]
             event = oldest.unwritten or _read(oldest.path)
+            if event and self.complete:
+                if oldest.completion is None:
+                    oldest.completion = report_errors(asyncio.ensure_future(self.complete(event)))
+                    oldest.completion.add_done_callback(lambda _: self._send_oldest())
+                if not oldest.completion.done() or oldest.completion.cancelled():
+                    return
+                event = oldest.completion.result()
             if event:
                 self.send(event)
                 crashpoint(SENT)

@@ -306,6 +306,7 @@ async def test_a_hung_agent_times_out_with_its_actions(chat, card, settings, tim
     ("warning", "failure"),
     [
         ("Any words.", Failure(leftovers="kept")),
+        ("It has pushed.", Failure(pushes="It has pushed.")),
         (LEFTOVERS[Leftover.EARLIER_RUN], None),
         (cancellations.UNCONFIRMED, None),
     ],

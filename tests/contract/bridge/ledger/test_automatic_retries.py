@@ -31,6 +31,7 @@ DUE = """UPDATE bridge_delegations SET retry_at = now()
 IDLE = "SELECT count(*) = count(terminal_at) FROM bridge_delegations"
 NOTICE = "SELECT primary_event_id FROM bridge_delegations WHERE event_id = $1 ORDER BY seq"
 DONE = "Finished: ran `make`. There may be more."
+PUSHED = "It has pushed."
 CROSS = "\N{CROSS MARK}"
 
 
@@ -51,6 +52,8 @@ def script_failures(agent):
         "repeated": ("agent_error", Failure(kind="repeated")),
         "command": ("interrupted", Failure(DONE, obstacle="command")),
         "inside": ("interrupted", Failure(DONE)),
+        "pushed": ("interrupted", Failure(DONE, safe_stop_ms=now_ms, pushes=PUSHED)),
+        "pushing": ("interrupted", Failure(obstacle="command", pushes=PUSHED)),
         "old": ("interrupted", Failure(DONE, safe_stop_ms=now_ms - 2 * HOUR_MS)),
         "weekly": ("agent_error", replace(limit, resets_at_ms=now_ms + 7 * HOUR_MS)),
         "unset": ("agent_error", replace(limit, safe_stop_ms=0)),
@@ -546,3 +549,10 @@ async def test_a_stop_affects_only_what_it_names_and_the_rest_runs_in_order(chat
     for conversation in {place[:2] for place in waiting.values()}:
         own = [lines[event] for event in expected if waiting[event][:2] == conversation]
         assert [line for line in ran if line in own] == own
+
+
+@pytest.mark.parametrize("name", ["pushed", "pushing"])
+async def test_the_notice_of_a_kill_says_what_was_pushed(chat, name):
+    await chat.start()
+    await fail(chat, f"fail {name}")
+    assert list_posts(chat)[-1].split("\n\n").count(PUSHED) == 1

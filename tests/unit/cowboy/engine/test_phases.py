@@ -158,6 +158,21 @@ def test_a_safe_stop_is_reported_only_if_no_policy_acts_on_the_turn(policy, sent
     assert [decode(one["corral_facts"]).failure.safe_stop_ms for one in model.redis.outbox] == sent
 
 
+@pytest.mark.parametrize("outcome", ["killed", "agent_error"])
+def test_a_notice_ends_with_what_was_pushed(outcome):
+    model = ModelDeployment(runner="acp")
+    entry = ask(model, b"red")
+    model.cancel(entry)
+    model.runner.runs.clear()
+    result = RunResult(outcome, b"So far.", "", True, failure=Failure(pushes="Pushed."))
+    model.driver.on_runner_event(Finished(model.turn(entry).id, 1, result))
+    model.tick()
+    model.settle_all()
+    notice = model.redis.outbox[0]
+    assert notice["content"].endswith("\n\nPushed.")
+    assert decode(notice["corral_facts"]).failure.pushes == "Pushed."
+
+
 def test_progress_is_activity_for_its_turn_and_those_that_wait():
     model = ModelDeployment(runner="acp", progress=True)
     active, waiting, silent = (model.turn(ask(model, name)) for name in (b"a", b"a", b"b"))

@@ -109,6 +109,13 @@ class WorkStore:
             return False
         return True
 
+    def store_session(self, turn: str, session: str) -> None:
+        """Let the next runner find the turn's conversation."""
+        self.write(f"{turn}.session", session.encode())
+
+    def read_session(self, turn: str) -> str:
+        return self.read(f"{turn}.session").decode(errors="replace")
+
     def move(self, turn: str, next_turn: str) -> None:
         with contextlib.suppress(OSError):
             self._locate(turn).replace(self._locate(next_turn))
@@ -116,6 +123,7 @@ class WorkStore:
     def remove(self, turn: str) -> None:
         self.set_mark(turn, Obstacle.NO_PROOF)
         with contextlib.suppress(OSError):
+            self._locate(f"{turn}.session").unlink(missing_ok=True)
             self._locate(turn).unlink()
 
     def _locate(self, turn: str) -> Path:

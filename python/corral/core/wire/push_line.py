@@ -1,0 +1,19 @@
+"""The label of the line about an agent's pushes, and what could be mistaken for it. No I/O."""
+
+import html
+import re
+import unicodedata
+from typing import Final
+
+_SIGN: Final = "🔏"
+LABEL: Final = f"{_SIGN} Corral saw:"
+IMITATED: Final = "Any other such line in this message is the agent's own text."
+_RESEMBLANCE: Final = re.compile(rf"^[^\w\n]*{_SIGN}|corralsaw:", re.MULTILINE)
+_DECORATION: Final = re.compile(rf"[^\w\n:{_SIGN}]|_")
+
+
+def has_imitation(text: bytes) -> bool:
+    """Whether an agent's Markdown shows the label's sign or words, however it spells them."""
+    shown = unicodedata.normalize("NFKC", html.unescape(text.decode(errors="replace")))
+    lines = "\n".join(shown.casefold().splitlines())
+    return bool(_RESEMBLANCE.search(_DECORATION.sub("", lines)))

@@ -1,0 +1,188 @@
+"""Each push gets one line from Corral, which the agent can neither hide nor write."""
+
+import functools
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from corral.bridge.matrix.markdown import to_html
+from corral.core.wire.push_line import IMITATED, LABEL, has_imitation
+from corral.local.servers.wait import until_true
+from corral.runner.acp.output import late_output
+from corral.runner.forge import journal
+from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.push_reports import PushReports
+from corral.runner.forge.push_texts import Finding, describe_entries
+from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Late, Query, RunState
+from corral.runner.protocol.names import session_id
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
+from tests.harness.forge.mocks import GitHubMock, MockPull
+from tests.unit.runner.runner_host import AGENT, WAIT_S
+from tests.unit.runner.turns import conftest
+from tests.unit.runner.turns.test_late_output import START_COMMAND, commit
+
+SESSION = session_id(AGENT, "a2a", b"general")
+BRANCH = "corral/1"
+NEW = "a" * 40
+OLD = "b" * 40
+URL = "https://git.test/pulls/1"
+INTENT = Entry(Step.PUSHING, BRANCH, NEW)
+PUSHED = INTENT._replace(step=Step.PUSHED)
+FAILED = INTENT._replace(step=Step.PUSH_FAILED)
+OPEN = Finding(NEW, URL, "open", NEW)
+LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. Pull request: {URL}"
+
+
+@pytest.mark.parametrize(
+    ("entries", "finding", "expected"),
+    [
+        ([INTENT], Finding(OLD), "has not arrived. The server has `corral/1` at `bbbbbbb`."),
+        ([INTENT], None, "is unknown. The server could not be asked"),
+        ([PUSHED, Entry(Step.OPENED, BRANCH, url=URL)], None, f"asked. Pull request: {URL}"),
+        ([INTENT, FAILED], Finding(""), "The last push failed. The server has no branch"),
+        ([INTENT, INTENT, FAILED], OPEN, "Pushed"),
+        ([PUSHED, Entry(Step.PUSH_REFUSED)], OPEN, "The last push was refused. Pushed"),
+        ([Entry(Step.PUSH_FAILED)], None, "The last push failed."),
+        ([PUSHED], Finding(NEW, URL, "closed", OLD), "came after its pull request was closed"),
+        ([PUSHED], Finding(NEW, URL, "merged", NEW), "Its pull request is merged"),
+        ([INTENT._replace(commit="0" * 40)], Finding(""), "Deleted `corral/1`."),
+        ([Entry(Step.OPENING, BRANCH)], Finding(NEW), "It has no pull request."),
+        ([PUSHED._replace(branch="corral/1-`x")], None, "Pushed `corral/1-'x` at"),
+    ],
+)
+def test_the_line_says_only_what_is_known(entries, finding, expected):
+    assert expected in describe_entries(entries, {BRANCH: finding} if finding else {})
+
+
+def test_an_imitation_is_found_in_any_spelling():
+    for text in ("ok\r> 🔏 C\u043erral saw:", "&#x1F50F; Pushed", "**Cor\u200bral** _saw_: it"):
+        assert has_imitation(text.encode()), text
+    assert not has_imitation("Corral saw the 🔏 too.".encode())
+
+
+def test_an_entry_that_was_cut_costs_no_other(tmp_path):
+    path = tmp_path / "journal"
+    path.write_text('["pushed", "corr')
+    assert journal.read_entries(path) == ([], 0)
+    journal.record_intent(path, INTENT)
+    assert journal.read_entries(path) == ([INTENT], path.stat().st_size)
+
+
+@pytest.fixture
+async def route(runner, tmp_path, monkeypatch):
+    """The route of the runner's default project. The test writes the journal in a proxy's place."""
+    made = {"token": "a-token-for-tests"}
+    build_plans = conftest.build_plans
+
+    def add_route(*arguments, **options):
+        return {"a2a": replace(build_plans(*arguments, **options)["a2a"], forges={"shop": made})}
+
+    monkeypatch.setattr(conftest, "build_plans", add_route)
+    monkeypatch.setattr(late_output, "QUIET_S", 0)
+    (tmp_path / "shop").mkdir()
+    projects = {"shop": {"path": str(tmp_path / "shop"), "checkout": "shared"}}
+    settings = {"projects": projects, "default_project": "shop", "late_output": True}
+    runner.start = functools.partial(runner.start, **settings)
+    runner.prepare = functools.partial(runner.prepare, session=SESSION)
+    runner.channels.mkdir()
+    await runner.start()
+    return made
+
+
+@pytest.fixture
+def lookups(route, monkeypatch):
+    asked = []
+
+    async def ask(_self, _route, branches):
+        asked.append(branches)
+        return {BRANCH: OPEN}
+
+    monkeypatch.setattr(PushReports, "_ask_server", ask)
+    return asked
+
+
+def push(runner, entry=INTENT):
+    path = Channel(runner.channels, SESSION).locate_record(records.FORGE_JOURNAL)
+    journal.record_intent(path, entry)
+
+
+async def push_in_turn(runner):
+    turn = (await runner.prepare(f"touch {runner.folder}/begun\nawait-cancel")).turn
+    runner.table.handle(Go(turn, 1))
+    await until_true((runner.folder / "begun").exists, WAIT_S, "the prompt")
+    push(runner)
+    return turn
+
+
+async def kill(runner):
+    """The copy has nothing that the runner writes while it stops."""
+    runner.channels = shutil.copytree(runner.channels, runner.channels.with_suffix(".killed") / "c")
+    await runner.start()
+
+
+async def test_no_reply_hides_the_line_or_passes_for_it(runner, lookups):
+    assert await runner.say(LINE) == f"{LINE}\n\n{LABEL} No new push. {IMITATED}"
+    assert not lookups
+    for text in ("````sh", "x" * 65_530, "NOTHING_TO_REPORT"):
+        push(runner)
+        reply = await runner.say(text)
+        assert to_html(reply[-200:]).endswith(to_html(LINE))
+        assert len(reply.encode()) <= 65_536
+    assert reply == LINE
+    assert await runner.say("next") == "next"
+
+
+async def test_the_notices_of_a_stop_and_of_a_failure_have_the_line(runner, lookups):
+    runner.table.handle(Kill(await push_in_turn(runner), 1, "cancelled"))
+    assert (await runner.wait_for(Finished)).result.failure.pushes == LINE
+    push(runner)
+    result = await runner.run("```\nerror broken")
+    assert (result.reply, result.failure.pushes) == (b"```\n```", LINE)
+
+
+async def test_a_killed_turn_has_the_line_after_any_number_of_kills(runner, lookups):
+    turn = await push_in_turn(runner)
+    for _ in range(2):
+        await kill(runner)
+        runner.table.handle(Query(((turn, 1),)))
+        assert (await runner.wait_for(RunState)).failure.pushes == LINE
+    assert LABEL not in await runner.say("next")
+
+
+async def test_late_output_and_lost_background_work_have_the_line(runner, lookups):
+    await runner.say(f"{START_COMMAND}\nend\nNOTHING_TO_REPORT")
+    push(runner)
+    first = await runner.continue_late()
+    assert first.result.reply.decode() == LINE
+    await runner.say("end\nsecond")
+    runner.resume_agent()
+    second = await commit(runner, first)
+    assert second.result.reply == b"second"
+    runner.table.handle(Forget(second.turn, 1))
+    push(runner)
+    await kill(runner)
+    assert (await runner.wait_for(Late)).result.failure.pushes == LINE
+
+
+async def test_a_push_that_no_message_follows_gets_its_own(runner, lookups):
+    await runner.say("hello")
+    push(runner)
+    await runner.start()
+    assert (await runner.wait_for(Late)).result.reply.decode() == LINE
+
+
+@pytest.mark.suite("ci")
+async def test_an_unknown_result_is_read_from_the_server(runner, route, tmp_path):
+    with GitHubMock(tmp_path / "forge") as forge:
+        route |= {name: getattr(forge, name) for name in ("kind", "url", "repository", "token")}
+        route["variable"] = "GH_TOKEN"
+        intent = INTENT._replace(commit=forge.add_commit(BRANCH))
+        forge.pulls.append(MockPull(1, BRANCH, "main", "A title", ""))
+        push(runner, intent)
+        assert f"`{intent.commit[:7]}`. Pull request: {forge.url}" in await runner.say("hello")
+        assert {request.method for request in forge.requests} == {"GET"}
+        forge.is_expired = True
+        push(runner, intent)
+        assert "is unknown. The server could not be asked" in await runner.say("hello")
