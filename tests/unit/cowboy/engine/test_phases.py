@@ -161,8 +161,8 @@ def test_a_safe_stop_is_reported_only_if_no_policy_acts_on_the_turn(policy, sent
 @pytest.mark.parametrize("outcome", ["killed", "agent_error"])
 def test_a_notice_ends_with_what_was_pushed(outcome):
     model = ModelDeployment(runner="acp")
-    entry = ask(model, b"red")
-    model.cancel(entry)
+    entry = ask(model, b"red", message_id=b"m")
+    model.cancel(b"m")
     model.runner.runs.clear()
     result = RunResult(outcome, b"So far.", "", True, failure=Failure(pushes="Pushed."))
     model.driver.on_runner_event(Finished(model.turn(entry).id, 1, result))
