@@ -330,13 +330,14 @@ def _announce_change(name: str, plan: SandboxPlan, directory: Path) -> None:
     command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
     network = "" if plan.network else "The network stays open. "
     sessions = "" if plan.homes else "sessions, "
+    advice = [] if plan.forges else [f"To let it push over SSH: {command} --ssh-key"]
     print_note(
         f"{name} now runs in a sandbox, with the private home {plan.home}",
         f"Its earlier {sessions}logins and settings stay behind in {plan.user_home}, "
         "as do your git settings and SSH keys.",
         "Only Claude's deny and ask rules apply inside. "
         "--sandbox-instructions adds your instructions and skills.",
-        f"To let it push over SSH: {command} --ssh-key",
+        *advice,
         f"To log in with a subscription: {command} --login",
         f"{network}What it writes in a project may later run outside the sandbox.",
     )

@@ -29,7 +29,7 @@ PUSH: Final = "git-receive-pack"
 SILENCE_MAX_S: Final = 600
 REPORT_MAX_BYTES: Final = 4 * 1024 * 1024
 _PATH: Final = re.compile(rf"/git/([\w./-]+?)(?:\.git)?/+(info/refs\?service=)?({FETCH}|{PUSH})")
-_FETCH_HEADERS: Final = ("Git-Protocol", "Content-Encoding")
+_FETCH_HEADERS: Final = ("Git-Protocol", "Content-Encoding", "Content-Length")
 _NOT_SENT: Final = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, ProxyUrlError)
 
 
@@ -66,7 +66,7 @@ class GitProxy:
             direct = route["url"] + request.raw_path.removeprefix("/git")
             return web.Response(status=HTTPStatus.FOUND, headers={"Location": direct})
         if service == FETCH:
-            headers = _select_headers(request, _FETCH_HEADERS)
+            headers = _select_headers(request, ["Git-Protocol"] if lists_refs else _FETCH_HEADERS)
             body = None if lists_refs else request.content.iter_any()
             async with self._call(FETCH, headers, body) as response:
                 return await self._stream(request, response)
