@@ -46,6 +46,8 @@ class GitProxy:
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         if "/info/lfs/" in request.path:  # its responses pass the credential on to the client
+            if self._route["branch"] and b'"upload"' in await _read_up_to(request.content, 64):
+                record_result(self._route["journal"], Entry(Step.PUSH_REFUSED))  # git gives up
             message = "Corral: Git LFS does not work with a project's token"
             return web.json_response({"message": message}, status=HTTPStatus.NOT_IMPLEMENTED)
         try:

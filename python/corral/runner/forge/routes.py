@@ -2,15 +2,12 @@
 
 import base64
 import re
-from collections.abc import Mapping
 from typing import Final
 
-from corral.runner.network.spec import FORGE_PORT
 from corral.runner.protocol.forge_route import URL_VARIABLE, ForgeRoute
 
-__all__ = ["FORGE_PORT", "URL_VARIABLE", "ForgeRoute"]
+__all__ = ["URL_VARIABLE", "ForgeRoute"]
 
-LOCAL_URL: Final = f"http://127.0.0.1:{FORGE_PORT}"  # inside the sandbox
 BRANCH_MAX_CHARS: Final = 200
 _INVALID_IN_BRANCH: Final = re.compile(r"[ ~^:?*\[\\]|\.\.|@\{|/[./]|[./]\Z")
 
@@ -44,18 +41,3 @@ def hide_token(route: ForgeRoute, data: bytes) -> bytes:
     for form in list_token_forms(route):
         data = data.replace(form, b"*" * len(form))
     return data
-
-
-def direct_git(route: ForgeRoute, variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that lead git and `cowboy pr` to the proxy. No clone is changed.
-
-    Codex can hide variables with KEY in their names from commands, such as GIT_CONFIG_KEY_0.
-    """
-    settings = ["push.autoSetupRemote=true"]
-    for remote in route.get("remotes", ()):
-        suffix = ".git" if remote.endswith(".git") else ""
-        section = f"url.{LOCAL_URL}/git/{route['repository']}{suffix}"
-        settings += [f"{section}.insteadOf={remote}", f"{section}.pushInsteadOf={remote}"]
-    words = ["'" + setting.replace("'", r"'\''") + "'" for setting in settings]
-    words.append(variables.get("GIT_CONFIG_PARAMETERS", ""))
-    return {URL_VARIABLE: LOCAL_URL, "GIT_CONFIG_PARAMETERS": " ".join(words).strip()}

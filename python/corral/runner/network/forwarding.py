@@ -41,6 +41,9 @@ _CREDENTIAL_PARAMETER: Final = re.compile(
 )
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+ForgeHandler = Callable[
+    [ForgeRoute, aiohttp.ClientSession, web.BaseRequest], Awaitable[web.StreamResponse]
+]
 Headers = list[tuple[str, str]]
 
 
@@ -61,10 +64,8 @@ class Forwarder:
         """Serve one connection to the port of these routes, or without any, to the proxy's."""
         return _create_protocol(partial(self._handle, routes))
 
-    def create_forge_protocol(self, route: ForgeRoute) -> web.RequestHandler:
-        from corral.runner.forge.server import serve_forge
-
-        return _create_protocol(partial(serve_forge, route, self._http))
+    def create_forge_protocol(self, serve: ForgeHandler, route: ForgeRoute) -> web.RequestHandler:
+        return _create_protocol(partial(serve, route, self._http))
 
     async def _handle(
         self, routes: Sequence[Route], request: web.BaseRequest

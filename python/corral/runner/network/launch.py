@@ -26,6 +26,7 @@ from corral.runner.vendors.providers import PROVIDERS, Endpoint
 from corral.runner.vendors.registry import VENDORS
 
 UNPRIVILEGED_PORT_MIN: Final = 1024
+_FORGE_PROXY: Final = "corral.runner.forge.proxy_main"
 _LISTENERS: Final = Path(__file__).with_name("listeners.py")
 _PROXY_VARIABLE: Final = re.compile(r"((yarn_)?https?|all|no)_proxy", re.IGNORECASE)
 
@@ -72,11 +73,11 @@ def isolate_command(
         variables={name: variables[name] for name in proxies.VARIABLES if name in variables},
     )
     if egress.forge:
-        from corral.runner.forge.routes import direct_git
+        from corral.runner.network.git_redirects import direct_git
 
         spec["forge"] = egress.forge
         inside |= direct_git(egress.forge, inside)
-    proxy = build_python_command(f"{__package__}.proxy_main")
+    proxy = build_python_command(_FORGE_PROXY if egress.forge else f"{__package__}.proxy_main")
     listeners = [sys.executable, "-IS", str(_LISTENERS)]
     return [*proxy, *prefix, *listeners, *command], inside | {SPEC_VARIABLE: json.dumps(spec)}
 

@@ -15,20 +15,23 @@ from corral.runner.network.policy import Policy, ProxyError
 from corral.runner.network.spec import FORGE_PORT, LOOPBACK, Spec
 
 if TYPE_CHECKING:
-    from corral.runner.network.forwarding import Forwarder
+    from corral.runner.network.forwarding import ForgeHandler, Forwarder
 
 CONNECTIONS_MAX: Final = 256  # on each port, so that downloads cannot keep out the model's calls
 ACCEPT_RETRY_S: Final = 0.1
 _FULL: Final = ProxyError(HTTPStatus.SERVICE_UNAVAILABLE, f"Over {CONNECTIONS_MAX} connections")
 
 
-def run_proxy(spec: Spec, listeners: Sequence[socket.socket]) -> None:
+def run_proxy(
+    spec: Spec, listeners: Sequence[socket.socket], serve_forge: "ForgeHandler | None" = None
+) -> None:
     logging.disable()  # a library's message could quote a request
-    asyncio.run(_Proxy(spec).serve(listeners))
+    asyncio.run(_Proxy(spec, serve_forge).serve(listeners))
 
 
 class _Proxy:
-    def __init__(self, spec: Spec) -> None:
+    def __init__(self, spec: Spec, serve_forge: "ForgeHandler | None" = None) -> None:
+        self._serve_forge = serve_forge
         self._spec = spec
         self._policy = Policy(spec)
         self._relays = {
@@ -71,8 +74,9 @@ class _Proxy:
         routes = [route for route in self._spec["routes"] if (LOOPBACK, route["port"]) == endpoint]
         relay = self._relays.get(endpoint)
         try:
-            if endpoint == (LOOPBACK, FORGE_PORT):
-                factory = partial(self._load_forwarder().create_forge_protocol, self._spec["forge"])
+            if self._serve_forge and endpoint == (LOOPBACK, FORGE_PORT):
+                create = self._load_forwarder().create_forge_protocol
+                factory = partial(create, self._serve_forge, self._spec["forge"])
                 await asyncio.get_running_loop().connect_accepted_socket(factory, connection)
             elif not routes and (relay or await _peek(connection) == b"C"):  # as in CONNECT
                 await tunnels.serve_tunnel(self._policy, connection, relay)

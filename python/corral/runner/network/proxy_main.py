@@ -9,18 +9,22 @@ import signal
 import socket
 import sys
 import threading
+from typing import TYPE_CHECKING
 
 from corral.core.imports import hide_ca_bundle
 from corral.runner.network import listeners
 from corral.runner.network.binding import bind_listeners
 from corral.runner.network.spec import FORGE_PORT, LOOPBACK, SPEC_VARIABLE, Spec
 
+if TYPE_CHECKING:
+    from corral.runner.network.forwarding import ForgeHandler
 
-def main() -> None:
+
+def main(serve_forge: "ForgeHandler | None" = None) -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     spec: Spec = json.loads(os.environ.pop(SPEC_VARIABLE))
     ports = {spec["port"], *(route["port"] for route in spec["routes"])}
-    if "forge" in spec:
+    if serve_forge:
         ports.add(FORGE_PORT)
     endpoints = {(LOOPBACK, port) for port in ports}
     endpoints |= {(relay["address"], relay["port"]) for relay in spec["relays"]}
@@ -44,7 +48,7 @@ def main() -> None:
         select.select(sockets, [], [])
     from corral.runner.network.proxy import run_proxy
 
-    run_proxy(spec, sockets)
+    run_proxy(spec, sockets, serve_forge)
 
 
 def _import_forwarder() -> None:

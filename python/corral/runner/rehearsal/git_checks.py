@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from corral.runner.forge.routes import LOCAL_URL
+from corral.runner.network.git_redirects import LOCAL_URL
 from corral.runner.rehearsal.causes import explain_missing, find_causes, find_ports
 from corral.runner.rehearsal.results import Need, Remedy, Result
 from corral.runner.rehearsal.stage import Stage

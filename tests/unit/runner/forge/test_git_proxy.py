@@ -9,12 +9,14 @@ import aiohttp
 import pytest
 from aiohttp.test_utils import RawTestServer
 
+from corral.core.http import client
 from corral.runner.forge import pushes
 from corral.runner.forge.journal import read_entries
-from corral.runner.forge.server import serve_forge
+from corral.runner.forge.proxy_main import serve_forge
 from corral.runner.forge.tokens import build_routes
 from corral.runner.network.plan import ForgePlan
 from tests.harness.forge.mocks import GIT_ENV, GitHubMock, GitLabMock, Response
+from tests.harness.https_proxy import HOST, https_proxy
 
 OWN = "refs/heads/corral/1"
 LIST = "info/refs?service=git-upload-pack"
@@ -49,11 +51,14 @@ async def proxy(request, tmp_path, blockbuster):
         return [entry.step for entry in read_entries(route["journal"])[0]]
 
     blockbuster.deactivate()
+    connector = aiohttp.TCPConnector(force_close=True)
     with getattr(request, "param", GitHubMock)(tmp_path / "forge") as mock:
         route = build_routes({"shop": plan_mock(mock)}, {"SHOP_TOKEN": mock.token})["shop"]
         route |= {"branch": "corral/1", "journal": str(tmp_path / "journal")}
         async with (
-            aiohttp.ClientSession() as http,
+            aiohttp.ClientSession(
+                connector=connector, request_class=client.VerifiedRequest
+            ) as http,
             RawTestServer(partial(serve_forge, route, http)) as server,
         ):
             url = f"http://127.0.0.1:{server.port}/git/{mock.repository}.git"
@@ -87,6 +92,19 @@ async def test_large_shallow_forced_and_rejected_pushes(proxy):
     assert proxy.list_steps()[::2] == ["push_refused", "pushed", "pushed", "push_failed"]
 
 
+@pytest.mark.suite("ci")
+async def test_the_token_goes_only_to_a_verified_server(proxy, tmp_path, monkeypatch):
+    monkeypatch.setattr(client, "_load_tls_context", client._load_tls_context.__wrapped__)
+    async with https_proxy(tmp_path / "tls", int(proxy.mock.url.rpartition(":")[2])) as company:
+        monkeypatch.setenv("https_proxy", company.url)
+        proxy.route["url"] = f"https://{HOST}"
+        assert "not trusted" in await proxy.send(f"info/refs?service={PUSH}")
+        assert not proxy.mock.requests
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "tls/ca.crt"))
+        await proxy.run(f"git push origin HEAD:{OWN}")
+    assert proxy.list_steps() == ["push_failed", "pushing", "pushed"]
+
+
 async def test_nothing_else_reaches_the_server(proxy):
     others = ["refs/tags/corral/1", "corral/1", f"{OWN}2", f"{OWN}/a", f"{OWN}-/../../main"]
     others += ["refs/for/main", f"{OWN}-a\0push-options", f"{OWN}-a\nrefs/heads/main", OWN]
@@ -99,7 +117,9 @@ async def test_nothing_else_reaches_the_server(proxy):
     ]
     for body in bodies:
         assert "nothing was pushed" in await proxy.send(PUSH, body), body
-    assert "Git LFS does not work" in await proxy.send("info/lfs/objects/batch", b"{}")
+    upload = b'{"operation":"upload"}'
+    assert "Git LFS does not work" in await proxy.send("info/lfs/objects/batch", upload)
+    assert proxy.list_steps() == ["push_refused"] * (len(bodies) + 1)
     assert "only git's" in await proxy.send("../../../api/v3/repos/acme/shop")
     assert f"{proxy.mock.url}/acme/shop-docs/" in await proxy.send(f"../shop-docs/{LIST}")
     proxy.route["journal"] += "/unwritable"
