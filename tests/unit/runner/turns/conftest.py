@@ -15,7 +15,7 @@ from corral.cowboy.runner_plans import build_plans
 from corral.runner.active_runs import RunTable
 from corral.runner.environment import Inheritance
 from corral.runner.prerequisites import find_missing
-from corral.runner.protocol.messages import Finished, Go, Late, Prepared, Refused
+from corral.runner.protocol.messages import Finished, Forget, Go, Late, Prepared, Refused
 from corral.runner.starter import Starter
 from corral.runner.supervision import launcher, processes
 from corral.runner.supervision.store import RecordStore
@@ -112,7 +112,10 @@ class Runner:
         prepared = await self.prepare(text, **fields)
         assert isinstance(prepared, Prepared), prepared
         self.table.handle(Go(prepared.turn, 1))
-        return (await self.wait_for(Finished)).result
+        result = (await self.wait_for(Finished)).result
+        if result.outcome == "completed":  # as the daemon does, or the next runner repeats notes
+            self.table.handle(Forget(prepared.turn, 1))
+        return result
 
     async def say(self, text, **fields):
         """Return the reply of a turn that must complete."""
