@@ -24,3 +24,6 @@ HOSTS_GRANTED = register(
 PUSH_INTENDED = register("forge.push.intended", "a push is recorded; the server has none of it")
 PUSH_ANSWERED = register("forge.push.answered", "the server has answered; no result is recorded")
 PUSH_RECORDED = register("forge.push.recorded", "a push's result is recorded; git was not told")
+OPEN_INTENDED = register("forge.open.before_request", "a pull request is recorded, but not sent")
+OPEN_ANSWERED = register("forge.open.after_response", "it exists; no result is recorded")
+OPEN_RECORDED = register("forge.open.after_record", "its link is recorded; the agent was not told")

@@ -183,9 +183,9 @@ def test_missing_scope_and_invalid_token_are_named(agent):
 def test_log_of_a_gitea_action_is_shown(agent):
     headers = {"Content-Type": "application/json"}
 
-    def call_as_runner(name, **fields):
+    def call_as_runner(method, **fields):
         with contextlib.closing(HTTPConnection(agent.forge.url.removeprefix("http://"))) as http:
-            path = f"/api/actions/runner.v1.RunnerService/{name}"
+            path = f"/api/actions/runner.v1.RunnerService/{method}"
             http.request("POST", path, json.dumps(fields), headers)
             return json.load(http.getresponse())
 

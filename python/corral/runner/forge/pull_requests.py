@@ -11,9 +11,10 @@ from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
-from corral.core.crashpoints import crashpoint, register
+from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, StorageError, UnavailableError, UsageError
 from corral.core.text import printable, storable
+from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
 from corral.runner.forge import pull_reports
 from corral.runner.forge.api.base import Forge, Pull
 from corral.runner.forge.api.client import ForgeError
@@ -26,10 +27,6 @@ BODY_MAX_CHARS: Final = 60_000
 LOCK_TIMEOUT_S: Final = 90.0
 LOCK_POLL_S: Final = 0.1
 LATE_CREATION_S: Final = 5.0
-
-BEFORE_REQUEST: Final = register("forge.open.before_request", "the intent is stored, not sent")
-AFTER_RESPONSE: Final = register("forge.open.after_response", "the pull request is not recorded")
-AFTER_RECORD: Final = register("forge.open.after_record", "the agent lacks the recorded link")
 
 
 class Order(NamedTuple):
@@ -60,6 +57,10 @@ async def serve_pull_request(route: ForgeRoute, request: web.BaseRequest) -> web
 
 
 def _parse_order(route: ForgeRoute, data: bytes) -> Order:
+    if not route["token"]:
+        raise UnavailableError(f"{route['variable']} holds no token", hint="tell the operator")
+    if not route["branch"]:
+        raise UsageError("this sandbox has no branch of its own", hint="ask the agent in a chat")
     try:
         fields = json.loads(data)
         own = [name for name in fields["branches"] if owns_branch(route, name)]
@@ -131,10 +132,10 @@ async def _open(forge: Forge, order: Order) -> dict[str, Any]:
         else:
             message = f"{printable(pull.url)} was closed without a merge"
             raise UsageError(message, hint="`cowboy pr show` may say why; a person can reopen it")
-        crashpoint(AFTER_RESPONSE)
+        crashpoint(OPEN_ANSWERED)
         opened = Entry(Step.OPENED, order.branch, url=pull.url)
         await asyncio.to_thread(record_result, journal, opened)
-        crashpoint(AFTER_RECORD)
+        crashpoint(OPEN_RECORDED)
     if order.is_draft and not pull.is_draft:
         outcome += " It is no draft: --draft applies only to a new pull request."
     return {"text": f"{outcome} {pull_reports.describe_pull(pull, order.branch)}"}
@@ -151,7 +152,7 @@ async def _find_current(forge: Forge, branch: str, commit: str) -> Pull | None:
 async def _create_pull(forge: Forge, order: Order, commit: str) -> Pull:
     journal = forge.route["journal"]
     await asyncio.to_thread(record_intent, journal, Entry(Step.OPENING, order.branch))
-    crashpoint(BEFORE_REQUEST)
+    crashpoint(OPEN_INTENDED)
     body = order.body or ""
     try:
         return await forge.create_pull(order.branch, order.title, body, is_draft=order.is_draft)

@@ -60,7 +60,7 @@ class GitLab(Forge):
                 merge = await self.client.call("GET", f"/repository/commits/{head['sha']}")
                 if commit in merge["parent_ids"]:
                     pipelines.append(head)
-        return keep_latest(pipelines, "ref")
+        return keep_latest(pipelines, "ref", "source")
 
     async def read_log(self, commit: str, job: str) -> str:
         return await self.client.read_log(f"/jobs/{job}/trace")
