@@ -126,7 +126,7 @@ async def test_nothing_else_reaches_the_server(proxy):
     assert "cannot be recorded" in await proxy.send(PUSH, format_push(OWN))
     proxy.route["branch"] = ""
     assert "only a conversation" in await proxy.send(PUSH, format_push("refs/heads/-a"))
-    assert "only git's" in await proxy.send("../../../pr/open", b"{}")
+    assert "no branch of its own" in await proxy.send("../../../pr/open", b"{}")
     assert not proxy.mock.requests
 
 

@@ -205,8 +205,6 @@ def test_merged_results_count_only_for_their_commit(agent, forge):
 def test_wrong_input_or_place_is_explained(agent, monkeypatch, tmp_path):
     assert "--title needs" in agent.run("open", "--title", " ", status=64)
     assert "--body can have" in agent.open("--body", "x" * 70_000, status=64)
-    agent.route["branch"] = ""
-    assert "no branch of its own" in agent.open(status=64)
     monkeypatch.setenv(URL_VARIABLE, f"http://127.0.0.1:{free_port()}")
     monkeypatch.setenv("CODEX_SANDBOX_NETWORK_DISABLED", "1")
     assert "Codex's sandbox has no network" in agent.run("wait", status=69)
