@@ -145,7 +145,7 @@ def test_failure_among_many_checks_is_shown_until_its_rerun_passes(agent):
     for number in range(50):
         forge.set_check(commit, f"lint {number}", "success")
     forge.set_check(commit, "slow", "pending")
-    assert "still pending" in agent.run("wait", "--timeout", "1", status=124)
+    assert "still pending" in agent.run("wait", "--timeout", "1", status=75)
     forge.set_check(commit, "slow", "success")
     assert ": unit" in agent.run("wait", status=1)
     forge.add_comment(1, OWNER, "Thanks")

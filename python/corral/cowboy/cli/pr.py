@@ -16,7 +16,7 @@ REQUEST_TIMEOUT_S: Final = 300.0
 REQUEST_TIMEOUT_MIN_S: Final = 10.0
 POLL_MIN_S: Final = 2.0
 POLL_MAX_S: Final = 30.0
-EXIT_TIMEOUT: Final = 124
+EXIT_TIMEOUT: Final = 75
 RESULTS: Final = {
     "passed": (0, "The checks have passed."),
     "failed": (1, "A check has failed. `cowboy pr show` has the details."),
@@ -95,7 +95,7 @@ def show() -> None:
 def wait(timeout_s: int, settle_s: int) -> int:
     """Wait for the pushed commit's checks.
 
-    Exits with 0 if they pass, 1 if one fails, 2 if there are none, and 124 at the timeout.
+    Exits with 0 if they pass, 1 if one fails, 2 if there are none, and 75 at the timeout.
     After a further push, it waits for that commit.
 
     \b

@@ -17,15 +17,10 @@ def main() -> None:
 async def serve_forge(
     route: ForgeRoute, http: "ClientSession", request: "BaseRequest"
 ) -> "StreamResponse":
-    from aiohttp import web
-
     from corral.runner.forge.git_proxy import GitProxy
 
-    if not (request.path.startswith("/pr/") and route["branch"]):
+    if not request.path.startswith("/pr/"):
         return await GitProxy(route, http).handle(request)
-    if not route["token"]:
-        error = f"{route['variable']} holds no token"
-        return web.json_response({"error": error, "hint": "tell the operator", "is_usage": False})
     from corral.runner.forge.pull_requests import serve_pull_request
 
     return await serve_pull_request(route, request)

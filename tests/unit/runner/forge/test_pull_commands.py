@@ -124,7 +124,7 @@ def test_wait_respects_a_rate_limit_and_survives_an_outage(agent, forge, kind):
 
     forge.intercept = fail
     forge.set_check(agent.head, "unit", "success")
-    assert "rate limit" in agent.run("wait", "--timeout", "60", status=124)
+    assert "rate limit" in agent.run("wait", "--timeout", "60", status=75)
     assert times == [0]
     agent.run("wait")
     assert times[2] > 600
@@ -172,7 +172,7 @@ def test_newest_workflow_run_counts_even_without_jobs(agent, forge):
     statuses = []
     bodies = {"/actions/runs": {"workflow_runs": [new, old]}}
     answer(forge, bodies | {f"/commits/{agent.head}/status": {"statuses": statuses}})
-    agent.run("wait", "--timeout", "1", status=124)
+    agent.run("wait", "--timeout", "1", status=75)
     new.update(status="completed", conclusion="startup_failure")
     agent.run("wait", status=1)
     new.update(conclusion="success")
