@@ -113,7 +113,8 @@ class Runner:
         assert isinstance(prepared, Prepared), prepared
         self.table.handle(Go(prepared.turn, 1))
         result = (await self.wait_for(Finished)).result
-        if result.outcome == "completed":  # as the daemon does, or the next runner repeats notes
+        # Otherwise the next runner repeats a request's notes.
+        if result.outcome == "completed" and "approval" not in fields:
             self.table.handle(Forget(prepared.turn, 1))
         return result
 

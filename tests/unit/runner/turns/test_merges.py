@@ -8,7 +8,7 @@ from corral.core.wire.chats import Chat
 from corral.runner.handoff.locks import TerminalLocks
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.projects.merges import moves, watch
-from corral.runner.protocol.messages import Finished, Forget, Go
+from corral.runner.protocol.messages import Go
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
 from tests.unit.runner.turns.test_second_task import OVER_SSH, confine
@@ -58,12 +58,7 @@ async def restart(shop, **settings):
 async def return_later(shop, **fields):
     """Return the notes for the chat, and then the prompt that a new process got."""
     await restart(shop)
-    prepared = await shop.runner.prepare("show prompt", **fields)
-    shop.runner.table.handle(Go(prepared.turn, 1))
-    result = (await shop.runner.wait_for(Finished)).result
-    assert result.outcome == "completed", result
-    shop.runner.table.handle(Forget(prepared.turn, 1))  # or the next runner repeats its notes
-    return result.reply.decode()
+    return await shop.runner.say("show prompt", **fields)
 
 
 def assert_on_base(shop):
