@@ -108,13 +108,12 @@ class Runner:
         )
         return await self.wait_for(Prepared | Refused)
 
-    async def run(self, text, **fields):
+    async def run(self, text, *, commits=True, **fields):
         prepared = await self.prepare(text, **fields)
         assert isinstance(prepared, Prepared), prepared
         self.table.handle(Go(prepared.turn, 1))
         result = (await self.wait_for(Finished)).result
-        # Otherwise the next runner repeats a request's notes.
-        if result.outcome == "completed" and "approval" not in fields:
+        if commits and result.outcome == "completed":  # or the next runner repeats its notes
             self.table.handle(Forget(prepared.turn, 1))
         return result
 

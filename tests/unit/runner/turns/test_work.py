@@ -69,7 +69,7 @@ async def test_the_list_spans_questions_but_not_prompts(runner):
 async def test_an_approved_call_is_stored_first_and_kept_until_forget(runner):
     await runner.start(permissions="allow")
     steps = f"ask execute deploy\nsh cat {runner.channels}/work-*/*/*"
-    assert "`deploy`" in await runner.say(steps)
+    assert "`deploy`" in await runner.say(steps, commits=False)
     await runner.start()
     turn = f"{AGENT}.a2a.1.1-0"
     runner.table.handle(Query(((turn, 1),)))
