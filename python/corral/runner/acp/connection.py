@@ -56,7 +56,7 @@ class Connection:
         self.is_closing = False
         self.is_sandboxed = launcher.sandbox is not None
         # The variables whose secrets the conversation knows, even if a file changes later.
-        self.plan = replace(plan, environment=dict(plan.environment))
+        self.plan = replace(plan, environment=dict(plan.environment), forges=dict(plan.forges))
         self.directory_id: tuple[int, ...] | None = None  # when the process started
         self._sandbox_files: object = None  # likewise
         self._agent = agent

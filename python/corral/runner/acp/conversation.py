@@ -201,7 +201,7 @@ class Conversation:
             return True
         if self.connection.has_outdated_sandbox() or self.connection.script.is_outdated():
             return True
-        has_new_variables = self.connection.plan.environment != self._plan.environment
+        has_new_variables = self.connection.plan != self._plan  # or a new token
         return has_new_variables or self.session.lacks_available_server()
 
     def stays_after_error(self) -> bool:

@@ -78,3 +78,6 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
     assert MOVED in await runner.say("show prompt")
     await runner.say(work)
     assert mock.read_branch(f"{branch}-2") == shop.run("git rev-parse HEAD")
+
+    write(shop.home / "secrets", "SHOP_TOKEN=another-token")  # while the agent is warm
+    assert "expired or is invalid" in await runner.say("sh git fetch 2>&1 || :")
