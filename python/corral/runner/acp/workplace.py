@@ -145,7 +145,7 @@ class Workplace:
     def build_wrapper(self, plan: AcpPlan) -> list[str]:
         """Return the words that source the project's script before the agent."""
         timeout_s = min(environment_script.TIMEOUT_S, plan.turn_timeout_s / 2)
-        return environment_script.build_wrapper(self.script, "chat", timeout_s)
+        return environment_script.build_wrapper(self._project, "chat", timeout_s)
 
     def share_new_files(self) -> contextlib.AbstractContextManager[None]:
         return rights.share_new_files(self._project)

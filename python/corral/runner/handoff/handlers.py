@@ -171,7 +171,7 @@ class DeskHandlers:
         environment = {os.fsdecode(key): os.fsdecode(value) for key, value in variables.items()}
         command = [*program, *vendor.list_resume_arguments(session_id, environment)]
         workplace.channel.create()
-        wrapper = build_wrapper(workplace.script, "terminal")
+        wrapper = build_wrapper(plan.projects.get(workplace.location.project), "terminal")
         sandbox = launcher.sandbox
         if sandbox and (grant := workplace.prepare_grant(sandbox)):
             sandbox.check()

@@ -25,7 +25,7 @@ def locate_script(project: Mapping[str, Any] | None) -> Path | None:
 
 
 def build_wrapper(
-    script: Path | None,
+    project: Mapping[str, Any] | None,
     purpose: Literal["chat", "terminal", "command"],
     timeout_s: float = TIMEOUT_S,
 ) -> list[str]:
@@ -36,12 +36,14 @@ def build_wrapper(
     A `command` is looked up on the script's PATH. After a failure it does not run, and the exit
     status is `sourcing.FAILED_STATUS`.
     """
-    if script is None:
+    script = locate_script(project)
+    if project is None or script is None:
         return []
     kept = list(proxies.VARIABLES)
     for provider in PROVIDERS.values():
         kept += [provider.url_variable, *provider.headers]
-    return [sys.executable, "-IS", PROGRAM, purpose, str(script), str(timeout_s), " ".join(kept)]
+    paths = [str(script), os.path.realpath(project["path"])]
+    return [sys.executable, "-IS", PROGRAM, purpose, *paths, str(timeout_s), " ".join(kept)]
 
 
 def identify_script(script: Path | None) -> tuple[int, int] | None:

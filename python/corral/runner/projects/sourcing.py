@@ -22,6 +22,7 @@ _NOT_FOUND_STATUS = 127
 _DESCRIPTOR_MIN = 100  # scripts redirect the low ones
 _FIXED = re.compile(r"CORRAL_.*|HOME|TE?MP(DIR)?|(OLD)?PWD|SHLVL|_")
 _ENV_SHEBANG = re.compile(rb"#!\s*/usr/bin/env\s+(?:-S\s*)?(\w[\w.-]*)((?:[ \t]+[\w=.-]+)*)\s*")
+_MAPPED_PACKAGE = re.compile(r"'(\w+)': '(/[^']*)/\1'")
 # The trap serves `exit 0`, and the last line a script that sets its own trap.
 _SHELL = """\
 corral_finish() {{ case $? in 0) exec /usr/bin/env -0 >&{descriptor};; *) exit $?;; esac; }}
@@ -89,6 +90,32 @@ def merge_variables(sourced: dict[str, str], kept: list[str]) -> dict[str, str]:
     return merged
 
 
+def redirect_editables(variables: dict[str, str], original: Path) -> None:
+    """Let Python import the clone's code where a virtual environment points at the original's."""
+    if not variables.get("VIRTUAL_ENV"):
+        return
+    clone = Path.cwd()
+    folders = [variables.get("PYTHONPATH", "")]
+    for folder in _list_editables(Path(variables["VIRTUAL_ENV"])):
+        if folder.is_relative_to(original) and not folder.is_relative_to(clone):
+            copy = clone / folder.relative_to(original)
+            folders.append(str(copy))
+    if path := os.pathsep.join(filter(None, dict.fromkeys(folders))):
+        variables["PYTHONPATH"] = path
+
+
+def _list_editables(venv: Path) -> list[Path]:
+    """Return the folders that editable installs import from. Setuptools may name each package."""
+    folders: list[Path] = []
+    with contextlib.suppress(OSError):
+        for file in sorted(venv.glob("lib/*/site-packages/*.pth")):
+            folders += map(Path, os.fsdecode(file.read_bytes()).splitlines())
+        for file in sorted(venv.glob("lib/*/site-packages/__editable__*_finder.py")):
+            packages = _MAPPED_PACKAGE.findall(os.fsdecode(file.read_bytes()))
+            folders += [Path(folder) for _, folder in packages]
+    return folders
+
+
 def pin_program(command: list[str]) -> list[str]:
     """Resolve the agent and its interpreter now, because the project may have another Node.js."""
     program = shutil.which(command[0]) or command[0]
@@ -100,13 +127,14 @@ def pin_program(command: list[str]) -> list[str]:
 
 
 def main() -> None:
-    purpose, script, timeout_s, kept, *command = sys.argv[1:]
+    purpose, script, original, timeout_s, kept, *command = sys.argv[1:]
     if purpose != "command":
         command = pin_program(command)
     variables = dict(os.environ)
     problem = ""
     try:
         variables = merge_variables(source_script(script, float(timeout_s)), kept.split())
+        redirect_editables(variables, Path(original))
     except ScriptError as error:
         problem = str(error)
 

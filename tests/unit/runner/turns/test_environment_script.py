@@ -19,6 +19,11 @@ def confine(runner, *workplaces):
     runner.sandbox = Sandbox(SandboxPlan(home=home, user_home=runner.folder, workplaces=workplaces))
 
 
+def wrap(script, purpose):
+    project = {"path": script.parent, "environment_script": script.name}
+    return environment_script.build_wrapper(project, purpose)
+
+
 async def start(runner, text, checkout="shared", name="env.sh", **settings):
     shop = runner.folder / "shop"
     if checkout == "clone":
@@ -88,7 +93,7 @@ async def test_the_agent_starts_after_a_timeout(runner, monkeypatch):
 )
 def test_a_command_runs_only_after_a_success(tmp_path, ending, problem):
     write(script := tmp_path / "it's.sh", f"export COLOUR=$'a=\\n\\xff'\n{ending}\n")
-    wrapper = environment_script.build_wrapper(script, "command")
+    wrapper = wrap(script, "command")
     command = [*wrapper, "/bin/sh", "-c", 'printf %s "$COLOUR"']
     done = subprocess.run(command, capture_output=True, check=False)
     expected = (sourcing.FAILED_STATUS, b"") if problem else (0, b"a=\n\xff")
@@ -96,12 +101,30 @@ def test_a_command_runs_only_after_a_success(tmp_path, ending, problem):
     assert problem.encode() in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("_cart.pth", "import os\n/elsewhere\nSHOP/src\n"),
+        ("__editable___cart_1_finder.py", "MAPPING: dict[str, str] = {'cart': 'SHOP/src/cart'}"),
+    ],
+)
+def test_an_editable_install_leads_to_the_clone(tmp_path, name, text):
+    shop, clone = tmp_path / "shop", tmp_path / "clone"
+    subprocess.check_call([sys.executable, "-m", "venv", "--without-pip", shop / ".venv"])
+    write(next(shop.glob(".venv/lib/*/site-packages")) / name, text.replace("SHOP", str(shop)))
+    write(shop / "env.sh", f". {shop}/.venv/bin/activate")
+    for folder in (shop, clone):
+        write(folder / "src/cart/__init__.py", f"print('{folder.name}')")
+    command = [*wrap(shop / "env.sh", "command"), "python", "-c", "import cart"]
+    assert subprocess.check_output(command, cwd=clone) == b"clone\n"
+
+
 def test_the_agent_keeps_its_program_and_interpreter(tmp_path):
     for name in ("own/node", "own/agent", "project/node", "project/agent"):
         write_script(tmp_path / name, f"echo {name}")
     (tmp_path / "own/agent").write_text("#!/usr/bin/env -S node --no-warnings=X\n")
     write(script := tmp_path / "env.sh", f"PATH={tmp_path}/project")
-    command = [*environment_script.build_wrapper(script, "terminal"), "agent"]
+    command = [*wrap(script, "terminal"), "agent"]
     assert subprocess.check_output(command, env={"PATH": f"{tmp_path}/own"}) == b"own/node\n"
 
 
