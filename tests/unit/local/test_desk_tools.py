@@ -23,7 +23,9 @@ def node():
 @pytest.mark.suite("full")
 def test_node_loses_only_its_warning_about_the_proxy(node, home):
     start(home, f"--isolate --sandbox-readable={node.parents[1]} -- cat")
-    printed = run_inside(home, str(node), "-e", "process.emitWarning('its own')").stderr
+    worker = "new worker_threads.Worker('', {eval: true, execArgv: process.execArgv})"  # as Yarn's
+    script = f"process.emitWarning('its own'); setImmediate(() => {worker})"
+    printed = run_inside(home, str(node), "-e", script).stderr
     assert "Warning: its own" in printed
     assert printed.count("Warning:") == 1
 

@@ -4,5 +4,7 @@ for (const listener of process.listeners("warning")) {
   process.removeListener("warning", listener);
   process.on("warning", (warning) => {
     if (!warning || warning.code !== "UNDICI-EHPA") listener(warning);
+    // A worker thread warns before it loads this file. Yarn passes these options to its workers.
+    else process.execArgv.unshift("--disable-warning=UNDICI-EHPA");
   });
 }
