@@ -200,7 +200,7 @@ def _word_remedy(remedy: Remedy, value: str, configuration: Configuration, setup
     names = list(configuration.description.agents)
     flagged = AGENT_NAME if AGENT_NAME in names else names[0]
     text = json.dumps(value, ensure_ascii=False)
-    project = f"projects.{setup.project}"
+    project = f"projects.{setup.project} (inside its braces, if any)"
     if remedy in _LISTS:
         setting, flag = _LISTS[remedy]
         if setup.agent != flagged:

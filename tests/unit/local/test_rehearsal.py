@@ -107,6 +107,24 @@ def test_each_fault_is_named(rehearse, tmp_path, change, advice):
 
 
 @pytest.mark.suite("ci")
+def test_an_address_that_node_cannot_reach_is_named(rehearse):
+    report = rehearse("echo connect ENETUNREACH 192.0.2.7:4873 - Local; false")
+    assert "--allow-host 192.0.2.7:4873" in report
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.skipif(not shutil.which("git-lfs"), reason="needs git-lfs")
+def test_a_large_file_is_downloaded_whatever_its_name(rehearse, tmp_path):
+    script = """cd shop; git lfs install --local; git lfs track '*.bin'; echo big >'a [2],é.bin'
+        git add .; git commit -qm big; git push -q"""
+    run_script(script, tmp_path)
+    setting = f'sandbox_readable = ["{shutil.which("git-lfs")}"]'
+    assert "passed  Git LFS" in rehearse(":", setting)
+    shutil.rmtree(tmp_path / "server/lfs/objects")
+    assert "A download failed" in rehearse(":", setting)
+
+
+@pytest.mark.suite("ci")
 def test_codex_needs_a_nested_sandbox(rehearse, tmp_path):
     real = f"{shutil.which('bwrap')} --uid 1000"  # root can never nest them
     for option, verdict in (("", "passed"), ("--disable-userns", "FAILED")):

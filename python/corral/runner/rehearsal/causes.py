@@ -21,6 +21,7 @@ _NO_NETWORK: Final = re.compile(r"in name resolution|ENETUNREACH|is unreachable"
 _UNRESOLVED: Final = re.compile(
     r'(?:EAI_AGAIN|ENOTFOUND|UnknownHostException:|resolve host:|translate host name) "?(\w[\w.-]+)'
 )
+_UNREACHED: Final = re.compile(r"ENETUNREACH ([0-9.]+:[0-9]+)")
 _NAME: Final = r"([\w./+-]{1,200})"
 _NO_PROGRAM: Final = (
     rf": {_NAME}: (?:command )?not found",  # shells
@@ -127,11 +128,11 @@ def _list_sockets(output: str) -> Iterator[str]:
 
 
 def _find_unresolved(output: str) -> list[Need]:
-    names = list(dict.fromkeys(_UNRESOLVED.findall(output)))
-    if not names and _NO_NETWORK.search(output):
-        names = ["HOST"]
+    hosts = [f"{name}:PORT" for name in _UNRESOLVED.findall(output)] + _UNREACHED.findall(output)
+    if not hosts and _NO_NETWORK.search(output):
+        hosts = ["HOST:PORT"]
     text = "A tool bypassed the proxy, so name its server exactly, with the port."
-    return [Need(text, Remedy.HOST, f"{name}:PORT") for name in names[:NAMES_MAX]]
+    return [Need(text, Remedy.HOST, host) for host in dict.fromkeys(hosts)][:NAMES_MAX]
 
 
 async def find_ports(stage: Stage, output: str) -> list[Need]:

@@ -30,8 +30,9 @@ fi"""
 _PUSH: Final = f'{_REMOTE}git push --quiet --dry-run --recurse-submodules=no "$remote" "$@"'
 _DOWNLOAD: Final = f"""{_PUBLISHED}
 [ "$base" ] && file=$(git lfs ls-files --name-only "$base" | head -n 1) && [ "$file" ] || exit 0
-empty=$(mktemp -d)
-git -c lfs.storage="$empty" -c lfs.transfer.maxretries=1 lfs fetch -I "$file" "$remote" "$base"
+file=$(printf %s "$file" | tr -cs 'A-Za-z0-9./_-' '*')  # -I takes a list of patterns
+git config lfs.storage "$(mktemp -d)"  # with -c, a remote folder would look there too
+git -c lfs.transfer.maxretries=1 lfs fetch -I "$file" "$remote" "$base"
 """
 _HAS_LFS_URL: Final = "git config lfs.url || git config -f .lfsconfig lfs.url"
 _IS_WRITABLE: Final = '[ -w "$1/refs" ] || [ -w "$1.git/refs" ] || [ -w "$1/.git/refs" ]'
