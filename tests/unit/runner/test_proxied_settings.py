@@ -1,6 +1,7 @@
 """Behind the proxy, an agent keeps its models and the operator's values, and sees no secret."""
 
 import json
+import subprocess
 
 import pytest
 
@@ -9,6 +10,7 @@ from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.network.spec import SPEC_VARIABLE
 from tests.unit.runner.test_proxy import KEY, read, serving
 from tests.unit.runner.test_proxy import server as server  # noqa: PLC0414
+from tests.unit.runner.turns.test_environment_script import AS_CLAUDE
 
 HAIKU = "ANTHROPIC_DEFAULT_HAIKU_MODEL"
 OPENCODE = "OPENCODE_CONFIG_CONTENT"
@@ -119,3 +121,9 @@ def test_openrouters_key_is_hidden_where_the_model_uses_the_proxy(
     assert "disabled_providers" not in inside[OPENCODE]
     for seen in (inside, isolate(variables, "git", spec["closed"])[0]):
         assert (KEY in str(seen)) != bool(origins)
+
+
+def test_claudes_commands_keep_the_options_for_node(isolate):
+    inside, _ = isolate({"NODE_OPTIONS": "--own"})
+    command = [*AS_CLAUDE, "/usr/bin/printenv", "NODE_OPTIONS"]
+    assert subprocess.check_output(command, env=inside) == b"--require /run/quiet_proxy.cjs --own\n"

@@ -20,6 +20,7 @@ from pathlib import Path
 FAILED_STATUS = 96
 _NOT_FOUND_STATUS = 127
 _DESCRIPTOR_MIN = 100  # scripts redirect the low ones
+_CLAUDE_ENV = Path(__file__).parents[1] / "vendors/claude_env.sh"
 _FIXED = re.compile(r"CORRAL_.*|HOME|TE?MP(DIR)?|(OLD)?PWD|SHLVL|_")
 _ENV_SHEBANG = re.compile(rb"#!\s*/usr/bin/env\s+(?:-S\s*)?(\w[\w.-]*)((?:[ \t]+[\w=.-]+)*)\s*")
 _MAPPED_PACKAGE = re.compile(r"'(\w+)': '(/[^']*)/\1'")
@@ -87,6 +88,9 @@ def merge_variables(sourced: dict[str, str], kept: list[str]) -> dict[str, str]:
     merged |= {name: os.environ[name] for name in kept if name in os.environ}
     merged["CORRAL_AGENT_PATH"] = merged.get("PATH", "")
     merged.setdefault("BASH_ENV", str(Path(__file__).with_name("bash_env.sh")))
+    if "NODE_OPTIONS" in merged:
+        merged.setdefault("CLAUDE_ENV_FILE", str(_CLAUDE_ENV))
+        merged["CORRAL_NODE_OPTIONS"] = merged["NODE_OPTIONS"]
     return merged
 
 

@@ -303,6 +303,8 @@ class Claude(Vendor):
 
     def adapt_to_isolation(self, command: Sequence[str], environment: dict[str, str]) -> list[str]:
         environment.setdefault("CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC", "1")
+        environment.setdefault("CLAUDE_ENV_FILE", str(Path(__file__).with_name("claude_env.sh")))
+        environment["CORRAL_NODE_OPTIONS"] = environment.get("NODE_OPTIONS", "")
         return []
 
     def merge_rules(self, given: str, own: str, user_home: Path) -> str:

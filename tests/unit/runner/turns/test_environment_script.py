@@ -12,6 +12,7 @@ from tests.harness.agents.lab import write, write_script
 from tests.unit.runner.turns import test_handoff as handoff
 
 pytestmark = pytest.mark.suite("ci")
+AS_CLAUDE = ("/bin/sh", "-c", 'unset NODE_OPTIONS; . "$CLAUDE_ENV_FILE"; exec "$@"', "sh")
 
 
 def confine(runner, *workplaces):
@@ -117,6 +118,12 @@ def test_an_editable_install_leads_to_the_clone(tmp_path, name, text):
         write(folder / "src/cart/__init__.py", f"print('{folder.name}')")
     command = [*wrap(shop / "env.sh", "command"), "python", "-c", "import cart"]
     assert subprocess.check_output(command, cwd=clone) == b"clone\n"
+
+
+def test_claudes_commands_get_its_node_options(tmp_path):
+    write(script := tmp_path / "env.sh", "export NODE_OPTIONS='--a --b'")
+    command = [*wrap(script, "command"), *AS_CLAUDE, "/usr/bin/printenv", "NODE_OPTIONS"]
+    assert subprocess.check_output(command, env={}) == b"--a --b\n"
 
 
 def test_the_agent_keeps_its_program_and_interpreter(tmp_path):
