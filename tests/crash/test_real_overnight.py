@@ -41,7 +41,7 @@ esac"""
 
 
 def read_options(agent):
-    """Return the how-to's options, without the key, which comes from a file here."""
+    """Return the how-to's options, up to the key and the token."""
     page = (ROOT / "docs/how-to/overnight.md").read_text().replace("\\\n", "")
     line = re.search(r"corral service install (.*) --env \w+", page)[1].replace("claude", agent)
     return shlex.split(line.replace("@bot:example.org", BOT).replace("@me:example.org", ALICE))
@@ -65,12 +65,16 @@ def prepare_machine(lab, server):
     start_sshd(lab, "host")
     commit = f"cd {lab.work}; git add .; git commit -qm start; git push -qu origin HEAD"
     run_script(lab, f"{commit}; mkdir ~/src; mv {lab.work} ~/src; mkdir {lab.work}")
-    link = lab.root / "matrix.sock"
-    outside = ["socat", f"UNIX-LISTEN:{link},fork", server.url.replace("http://", "TCP:")]
-    inside = lab.command("socat", "TCP-LISTEN:8008,fork,bind=127.0.0.1", f"UNIX:{link}")
+    relay_server(lab, server.url, 8008)
+    return shell
+
+
+def relay_server(lab, url, port):
+    link = lab.root / f"{port}.sock"
+    outside = ["socat", f"UNIX-LISTEN:{link},fork", url.replace("http://", "TCP:")]
+    inside = lab.command("socat", f"TCP-LISTEN:{port},fork,bind=127.0.0.1", f"UNIX:{link}")
     for relay in (outside, inside):
         lab.callback(lab.enter_context(subprocess.Popen(relay, cwd="/")).kill)
-    return shell
 
 
 def give_rights(lab, shell, base):
@@ -79,7 +83,11 @@ def give_rights(lab, shell, base):
     assert (
         "All passed" in shell.run("sandbox", f"--dir={base}", "--project=shop", "--", "ls").stdout
     )
-    # Claude's review is a part of Anthropic's API, which the scripted model lacks.
+    allow_steps(shell, base)
+
+
+def allow_steps(shell, base):
+    """Claude's review is a part of Anthropic's API, which the scripted model lacks."""
     rule = json.dumps({"permissions": {"allow": ["Bash(./step:*)"]}})
     script = f"mkdir -p ~/.claude; echo '{rule}' >~/.claude/settings.json"
     shell.run("sandbox", f"--dir={base}", "--", "sh", "-c", script)

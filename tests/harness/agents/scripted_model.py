@@ -11,6 +11,7 @@ Directives in the newest user message select the response:
 | `THEN{{text}}`       | after the tool's result, reply as if to `SAY{{text}}`           |
 | `NEXT`               | separates tool calls that follow one another                    |
 | `RESUME`             | make each of those calls once, whatever prompts come in between |
+| `PAUSE{{text}}`      | with `RESUME`: reply, and make this call after the next prompt  |
 | `LINES20`            | stream 20 numbered lines before the reply                       |
 | `HOLD{{gate}}`       | stop halfway until the file DIRECTORY/gate exists               |
 | `DRAFT{{gate}}`      | likewise, in the input of the last tool call (Anthropic only)   |
@@ -200,6 +201,8 @@ def resume_task(messages, body, directory):
     steps = task.split(" NEXT ")[[role for role, _ in messages].count("tool") :]
     if not steps:
         return Response([argument("THEN", task)])
+    if messages[-1][0] == "tool" and (text := argument("PAUSE", steps[0])):
+        return Response([text])
     if gate := argument("HOLD", steps[0]):
         (directory / f"{gate}.held").touch()
         until((directory / gate).exists, HOLD_MAX_S, f"the gate {gate}")
