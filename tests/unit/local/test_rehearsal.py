@@ -11,6 +11,7 @@ import pytest
 
 from corral.local import host_offers, sandbox, terminal
 from corral.local.stack.topology import IMPORT_ROOT
+from tests.harness import conda
 from tests.harness.agents.lab import write, write_script
 from tests.unit.local.test_sandbox import configure as configure  # noqa: PLC0414
 from tests.unit.runner.turns.test_clones import run_script
@@ -112,9 +113,9 @@ def test_an_address_that_node_cannot_reach_is_named(rehearse):
     assert "--allow-host 192.0.2.7:4873" in report
 
 
-@pytest.mark.suite("ci")
-@pytest.mark.skipif(not shutil.which("git-lfs"), reason="needs git-lfs")
-def test_a_large_file_is_downloaded_whatever_its_name(rehearse, tmp_path):
+@pytest.mark.suite("full")
+def test_a_large_file_is_downloaded_whatever_its_name(rehearse, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{conda.program('git-lfs', '3.7.1').parent}")
     script = """cd shop; git lfs install --local; git lfs track '*.bin'; echo big >'a [2],é.bin'
         git add .; git commit -qm big; git push -q"""
     run_script(script, tmp_path)
