@@ -30,6 +30,7 @@ STALL_S = 30.0  # without news, even what a rule promises is no longer expected
 FACTS_MAX = 500  # a night with more goes round in circles
 OPEN = """SELECT count(*), count(retry_at),
                  (SELECT count(*) FROM bridge_room_notices WHERE room_id = $1 AND done_at IS NULL)
+                 + (SELECT count(notice_pending) FROM bridge_delegations WHERE room_id = $1)
             FROM bridge_delegations WHERE room_id = $1 AND terminal_at IS NULL"""
 DUE = """UPDATE bridge_delegations SET retry_at = now()
           WHERE (SELECT true FROM bridge_intake FOR UPDATE)
