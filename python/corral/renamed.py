@@ -248,6 +248,7 @@ RENAMED = {
     "local.agents.a2a_tasks": "local.testing.a2a_tasks",
     "local.agents.acp_scripted": "local.testing.acp_scripted",
     "local.agents.chat": "chat_agent.main",
+    "local.config.git_servers": "runner.planning.git_servers",
     "local.agents.chat_commands": "chat_agent.commands",
     "local.agents.chat_date": "chat_agent.dates",
     "local.agents.chat_encodings": "chat_agent.charsets",

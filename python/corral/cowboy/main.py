@@ -125,6 +125,7 @@ def drain(agents: tuple[str, ...], hint: str = "") -> None:
 @click.option("--env", multiple=True, metavar="NAME", help="Require this inherited variable.")
 @click.option("--append-path", metavar="DIR", help="Add this to the PATH of runs.")
 @click.option("--sandbox", metavar="JSON", help="Confine all runs; `corral up` writes this plan.")
+@click.option("--isolation", metavar="FILE", help="Isolate all runs; NixOS writes this file.")
 @click.option("--handoff", default="", metavar="SOURCE", help="Allow hand-offs; for `corral up`.")
 @click.option("--clones-dir", metavar="DIR", help="Keep new clones there; for `corral up`.")
 @log_level_option
@@ -138,6 +139,7 @@ def runner(
     sandbox: str | None = None,
     handoff: str = "",
     clones_dir: str | None = None,
+    isolation: str | None = None,
 ) -> int:
     """Run an agent's runner.
 
@@ -169,6 +171,10 @@ def runner(
             directory=Path(directory) if directory else None,
             sandbox=None if sandbox is None else Sandbox(SandboxPlan.parse_json(sandbox)),
         )
+        if isolation is not None:
+            from corral.cowboy.host_isolation import isolate_agent
+
+            inheritance = isolate_agent(agent, settings, Path(isolation), inheritance)
         post_socket = settings.reply_socket(agent).absolute()
         clones_folder = Path(clones_dir).absolute() if clones_dir else None
         return service.RunnerOptions(

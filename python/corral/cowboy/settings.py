@@ -15,7 +15,7 @@ from corral.core.redis import urls
 from corral.core.redis.settings import RedisSettings
 from corral.core.system import sockets
 from corral.cowboy.config import FILE_NAME, SourcesFile, load_sources
-from corral.runner.protocol.names import is_name
+from corral.runner.protocol.names import REPLY_FOLDER, is_name
 
 # The kernel keeps 108 bytes for a Unix socket's path, its NUL included.
 SOCKET_PATH_MAX_BYTES = sockets.PATH_MAX_BYTES
@@ -33,11 +33,6 @@ def _netns(value: str) -> str:
     if re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", value) is None:
         raise ValueError("is not the name of a network namespace")
     return value
-
-
-# If this folder exists, it holds the reply socket alone. A sandbox mounts the folder, because a
-# restarted daemon makes a new socket.
-REPLY_FOLDER = "reply"
 
 
 class CowboySettings(RedisSettings):

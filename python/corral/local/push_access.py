@@ -4,25 +4,25 @@ The user's settings are read outside the sandbox. The result is a script that wr
 """
 
 import os
-import re
 import shlex
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from corral.core.errors import UsageError
+from corral.runner.planning.git_servers import (
+    Server,
+    ask_git,
+    parse_server,
+    read_output,
+    read_ssh_options,
+)
 from corral.runner.projects import git_settings
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.sandbox.system_files import SSH_KEY
 
-_TIMEOUT_S: Final = 20
-_HOST: Final = r"(?:[^@/]+@)?(?:(\w[\w.-]*)|\[([\da-fA-F:]+)\])"
-_URL: Final = re.compile(rf"(?:git\+)?ssh://{_HOST}(?::(\d+))?(?:/.*)?", re.ASCII)
-# As in git@host:path. The empty group stands for the port, which this form lacks.
-_SHORT_URL: Final = re.compile(rf"{_HOST}():(?!//|:).*", re.ASCII)
 ADDRESS_KEYS: Final = ("hostname", "port", "user", "hostkeyalias")
 GIT_KEYS: Final = ("user.name", "user.email", "push.", "url.")
 _START: Final = f"""set -e; umask 077; cd; mkdir -p .ssh/hosts
@@ -34,11 +34,6 @@ _END: Final = """echo 'Register this on the server, as a deploy key with write a
 echo 'Do not add it to your own account. GitHub needs another key for each repository:' >&2
 echo 'see docs/how-to/sandbox.md.' >&2
 ssh-keygen -y -P '' -f $key"""
-
-
-class Server(NamedTuple):
-    host: str  # may be an alias in the user's SSH configuration
-    port: str
 
 
 def build_key_command(plan: SandboxPlan, hosts: Sequence[str]) -> list[str]:
@@ -64,15 +59,6 @@ def build_key_command(plan: SandboxPlan, hosts: Sequence[str]) -> list[str]:
     for server in dict.fromkeys(servers):
         lines += _copy_server(server, variables)
     return ["/bin/sh", "-c", "\n".join([*lines, _END]), "sh", f"corral-{plan.home.name}"]
-
-
-def parse_server(url: str) -> Server | None:
-    """Return the server of a git URL for SSH. An agent may have chosen the URL."""
-    match = _URL.fullmatch(url) or _SHORT_URL.fullmatch(url)
-    if match is None:
-        return None
-    name, ipv6_address, port = match.groups()
-    return Server(name or ipv6_address, port or "")
 
 
 def _list_repositories(plan: SandboxPlan) -> list[str]:
@@ -131,32 +117,12 @@ def _copy_server(server: Server, variables: Mapping[str, str]) -> Iterator[str]:
     yield _format_report(f"Copied the host keys that you trust for {name}.")
 
 
-def read_ssh_options(variables: Mapping[str, str], host: str) -> dict[str, str]:
-    listing = _read_output(variables, "ssh", "-G", "--", host)
-    return dict(line.split(" ", 1) for line in listing.splitlines() if " " in line)
-
-
 def _find_host_keys(name: str, paths: Sequence[str], variables: Mapping[str, str]) -> list[str]:
     lines = []
     for path in paths:
         file = str(Path(path).expanduser())
-        lines += _read_output(variables, "ssh-keygen", "-F", name, "-f", file).splitlines()
+        lines += read_output(variables, "ssh-keygen", "-F", name, "-f", file).splitlines()
     return [line for line in lines if not line.startswith("#")]
-
-
-def ask_git(variables: Mapping[str, str], repository: str, *arguments: str) -> str:
-    return _read_output(variables, "git", "-C", repository, *git_settings.ALLOW_BARE, *arguments)
-
-
-def _read_output(variables: Mapping[str, str], *command: str) -> str:
-    """Return a command's output, or nothing if it fails."""
-    try:
-        done = subprocess.run(
-            command, env=variables, input=b"", capture_output=True, timeout=_TIMEOUT_S, check=False
-        )
-    except subprocess.TimeoutExpired:
-        raise UsageError(f"{shlex.join(command)!r} took over {_TIMEOUT_S} s") from None
-    return "" if done.returncode else os.fsdecode(done.stdout)
 
 
 def _format_output(*lines: str) -> str:

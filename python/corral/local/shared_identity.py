@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from corral.local.push_access import ADDRESS_KEYS, GIT_KEYS, ask_git
+from corral.local.push_access import ADDRESS_KEYS, GIT_KEYS
+from corral.runner.planning.git_servers import ask_git
 from corral.runner.projects import git_settings
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.sandbox.imports import read_own

@@ -63,7 +63,7 @@ def refuse_exposed_tokens(plans: Iterable[Plan], inheritance: Inheritance) -> No
         projects = plan.projects if isinstance(plan, AcpPlan) else {}
         for name, project in projects.items():
             if project.get("token_env") not in (None, *hidden):
-                hint = "set both in the corral.toml of `corral up`"
+                hint = "set both in the corral.toml of `corral up`, or in the NixOS options"
                 raise ConfigError(f"projects.{name}.token_env: needs isolate", hint=hint)
 
 

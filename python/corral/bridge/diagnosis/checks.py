@@ -309,7 +309,7 @@ def check_sharing(agent: str, *allow_lists: Sequence[str]) -> Iterator[Finding]:
             "several people may use it, and each can have it read the others' conversations, "
             "and influence their work and approvals"
         )
-        hint = "unless they trust each other, use `corral up --isolate`, or an agent per person"
+        hint = "unless they trust each other, set the agent's `isolate`, or use one per person"
         yield warning(f"agent {agent}", "agent_shared", text, hint)
 
 

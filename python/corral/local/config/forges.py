@@ -1,23 +1,15 @@
-"""Plan where each project's token goes, and name the agent's other ways to push."""
+"""Name an agent's other ways to push, and who else can read its projects' tokens."""
 
 import contextlib
 import os
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final
-from urllib.parse import urlsplit
+from typing import Final
 
-from corral.core.errors import ConfigError, CorralError
-from corral.local.config import git_servers, key_copies
+from corral.local.config import key_copies
 from corral.local.notes import print_warning
-from corral.local.push_access import ask_git, parse_server
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.forge import tokens
-from corral.runner.forge.remotes import plan_forge
-from corral.runner.network.plan import ForgePlan
-from corral.runner.projects import git_settings
-from corral.runner.sandbox.confinement import Sandbox
 from corral.runner.sandbox.layout import is_within
 
 _LOGIN_FILES: Final = (
@@ -32,56 +24,6 @@ _LOGIN_VARIABLES: Final = (
     *("GH_TOKEN", "GITHUB_TOKEN", "GH_ENTERPRISE_TOKEN", "GITLAB_TOKEN", "GITEA_TOKEN"),
     *("FORGEJO_TOKEN", "SSH_AUTH_SOCK", "GIT_SSH_COMMAND", "GIT_ASKPASS"),
 )
-
-
-def plan_forges(agent: OwnAgent, sandboxes: Sequence[Sandbox]) -> dict[str, ForgePlan]:
-    """Return a plan for each project with a token. The agent's own check reports a problem."""
-    forges = {}
-    for name, variable in agent.token_variables.items():
-        project = agent.runner["projects"][name]
-        variables = Sandbox(agent.plan_sandbox()).adapt_for_outside(os.environ)
-        try:
-            if git_servers.is_changeable(Path(project["path"]), variables, sandboxes):
-                problem = "an agent can write its git settings, and so choose who gets the token"
-                forges[name] = ForgePlan(variable=variable, problem=problem)
-            else:
-                forges[name] = _read_forge(project, variables)
-        except (CorralError, OSError) as error:
-            forges[name] = ForgePlan(variable=variable, problem=str(error))
-    return forges
-
-
-def _read_forge(project: Mapping[str, Any], variables: Mapping[str, str]) -> ForgePlan:
-    """Read the remote to which a clone pushes."""
-
-    def ask(*arguments: str) -> str:
-        return ask_git(variables, project["path"], *arguments).strip()
-
-    def locate(url: str) -> ForgePlan:
-        if server := git_servers.find_server(url, variables):
-            return plan_forge(project, url, server)
-        raise ConfigError("a token needs an SSH or HTTPS remote named origin")
-
-    settings = git_settings.parse_settings(ask(*git_settings.LIST_SETTINGS))
-    remotes = git_settings.list_remotes(settings, Path(project["path"]))
-    name = ask("config", "remote.pushDefault") or "origin"
-    if len(remotes) == 1:
-        (name,) = remotes
-    push_url = ask("remote", "get-url", "--push", "--", name)
-    forge = locate(push_url)
-    # An older clone may have another form of the URL than the original has now.
-    urls = [f"{forge.url}/{forge.repository}.git"]
-    urls.append(f"git@{urlsplit(forge.url).hostname}:{forge.repository}.git")
-    for _, url in remotes.get(name, ()):
-        with contextlib.suppress(ConfigError):
-            if locate(ask("ls-remote", "--get-url", "--", url)).repository == forge.repository:
-                urls.append(url)
-    urls += filter(parse_server, [push_url])  # over HTTP, it may have a password
-    base = project.get("base_branch", "")
-    remote, _, branch = base.partition("/")
-    if branch and remote in (*remotes, "origin"):
-        base = "" if branch == "HEAD" else branch
-    return replace(forge, remotes=tuple(dict.fromkeys(urls)), base=base)
 
 
 def list_other_ways(agent: OwnAgent, variables: Mapping[str, str]) -> Iterator[str]:

@@ -1,19 +1,17 @@
 """Plan the homes of an agent's users, record its owner once, and say what they still share."""
 
 import contextlib
-import json
 import os
 import sqlite3
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from corral.core import files
-from corral.core.errors import ConfigError, CorralError
+from corral.core.errors import CorralError
 from corral.core.shapes import parse_object
 from corral.core.sqlfiles import load_sql
-from corral.cowboy import strictjson
 from corral.gateway import domain
 from corral.local import shared_identity
 from corral.local.briefing import Briefing
@@ -26,22 +24,19 @@ from corral.local.stack.gateway import CLIENT
 from corral.local.stack.location import PEOPLE_SUFFIX
 from corral.local.stack.own_agent import OwnAgent
 from corral.runner.network.plan import LOGIN_SUFFIX
+from corral.runner.planning.owners import (
+    RECORD_FILE,
+    Record,
+    find_scripts,
+    read_record,
+    write_record,
+)
 from corral.runner.sandbox.confinement import HomesPlan, SandboxPlan
-from corral.runner.storage.directories import make_private, write_durably
+from corral.runner.storage.directories import make_private
 
 SQL: Final = load_sql("corral.local", "sql/homes.sql")
-RECORD_FILE: Final = "owner.json"
 SET_ASIDE: Final = "earlier"  # the home that several people could write
 _SAY: Final = "say"  # the client, context and channel of `corral say`
-
-
-@dataclass(frozen=True)
-class Record:
-    """What was true when `isolate` was first turned on."""
-
-    owner: str
-    was_shared: bool
-    was_unconfined: bool
 
 
 def add_homes(name: str, agent: OwnAgent, described: Description, directory: Path) -> OwnAgent:
@@ -49,7 +44,7 @@ def add_homes(name: str, agent: OwnAgent, described: Description, directory: Pat
     plan = agent.plan_sandbox()
     folder = plan.home.with_suffix(PEOPLE_SUFFIX)
     proposed = agent.owner or _find_first_person(name, described)
-    record = _read_record(folder) or _examine_past(name, plan, proposed, described, directory)
+    record = read_record(folder) or _examine_past(name, plan, proposed, described, directory)
     earlier = [folder / SET_ASIDE if record.was_shared else plan.home]
     if record.was_unconfined:
         earlier.insert(0, plan.user_home)
@@ -60,7 +55,7 @@ def add_homes(name: str, agent: OwnAgent, described: Description, directory: Pat
         owner_channels=(_SAY, domain.channel(_SAY, _SAY)),
         agents=() if described.accounts else _list_ghosts(directory),
         earlier=tuple(earlier),
-        scripts=_find_scripts(agent),
+        scripts=find_scripts([agent.runner], Path(agent.directory)),
     )
     return replace(agent, sandbox_plan=replace(plan, homes=homes))
 
@@ -69,7 +64,7 @@ def store_homes(name: str, plan: SandboxPlan, homes: HomesPlan) -> None:
     """The record is written last, so the next start repeats this after a kill."""
     aside = homes.folder / SET_ASIDE
     record = Record(homes.owner, aside in homes.earlier, plan.user_home in homes.earlier)
-    stored = _read_record(homes.folder)
+    stored = read_record(homes.folder)
     make_private(homes.folder)
     if stored is None and record.was_shared:
         if not aside.exists():
@@ -86,7 +81,7 @@ def store_homes(name: str, plan: SandboxPlan, homes: HomesPlan) -> None:
     elif stored is None:
         shared_identity.copy_identity(plan, plan.home, homes.common)
     if stored != record:
-        write_durably(homes.folder / RECORD_FILE, json.dumps(asdict(record)).encode())
+        write_record(homes.folder, record)
 
 
 def announce_homes(
@@ -114,16 +109,6 @@ def announce_homes(
         details.append("The homes stay apart, although isolate is now off.")
     briefing = briefing or Briefing()
     briefing.explain(f"{name} has a home for each person, group room and webhook", details, lines)
-
-
-def _read_record(folder: Path) -> Record | None:
-    path = folder / RECORD_FILE
-    if not os.path.lexists(path):
-        return None
-    try:
-        return strictjson.parse(Record, files.read_text(path))
-    except ConfigError as error:
-        raise ConfigError(f"{path}: {error.message}", hint="restore it from a backup") from None
 
 
 def _find_first_person(name: str, described: Description) -> str:
@@ -180,14 +165,3 @@ def _list_users(state: Path) -> Iterator[str]:
 def _list_hooks(name: str, bridge: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]]:
     hooks = bridge.get("webhooks", {}).items()
     return [(hook, settings) for hook, settings in hooks if settings.get("agent") == name]
-
-
-def _find_scripts(agent: OwnAgent) -> dict[str, Path]:
-    """Return the files of the working directory that the agent's commands name."""
-    scripts = {}
-    for word in (*agent.runner["command"], *(agent.runner.get("transcriber") or ())):
-        path = Path(agent.directory, word)
-        is_path = "." in word or "/" in word  # a plain word may be a subcommand
-        if is_path and path.is_relative_to(agent.directory) and os.path.isfile(path):  # noqa: PTH113
-            scripts[word] = path
-    return scripts

@@ -16,19 +16,22 @@ from corral.core.errors import CorralError
 from corral.core.http import proxies
 from corral.local import hints
 from corral.local.briefing import Briefing
-from corral.local.config import forges, git_servers, key_copies
+from corral.local.config import forges, key_copies
 from corral.local.notes import print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
 from corral.runner.forge import tokens
 from corral.runner.network import apis, launch, placeholders, refusals, relays
-from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries, parse_url
+from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries
 from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
+from corral.runner.planning import git_servers
+from corral.runner.planning.forges import add_forges
+from corral.runner.planning.networks import close_network
 from corral.runner.replies.redaction import LOGIN_FILES, Secrets
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.sandbox.system_files import SSH_KEY
 from corral.runner.vendors.providers import HEADER_LISTS, PLACEHOLDER, PROVIDERS
-from corral.runner.vendors.registry import VENDORS, find_command_vendor
+from corral.runner.vendors.registry import VENDORS
 
 DAY_S: Final = 86_400
 
@@ -36,34 +39,15 @@ DAY_S: Final = 86_400
 def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> OwnAgent:
     """`plans` are those of all sandboxes in the deployment."""
     sandboxes = [Sandbox(other) for other in plans]
-    plan = replace(agent.plan_sandbox(), forges=forges.plan_forges(agent, sandboxes) or None)
-    agent = replace(agent, sandbox_plan=plan)
-    variables = agent.collect_variables()
-    listed = parse_entries(agent.allowed_hosts)
-    hosts = listed.copy()
-    for server in agent.runner.get("mcp_servers", {}).values():
-        if host := parse_url(server.get("url") or ""):
-            hosts.append(host)
-    hosts += _list_git_servers(name, agent, sandboxes)
-    # git and MCP clients use the proxy, and a relay would take the port from the agent's servers.
-    derived = [host for host in hosts if host not in listed and not host.is_localhost]
-    proxy_only = [host for host in derived if host.port >= launch.UNPRIVILEGED_PORT_MIN]
-    network = NetworkPlan(
+    plan = add_forges(agent.plan_sandbox(), agent.runner.get("projects", {}), sandboxes)
+    servers = _list_git_servers(name, replace(agent, sandbox_plan=plan), sandboxes)
+    given = NetworkPlan(
         records=plan.home,
-        hosts=tuple(map(str, dict.fromkeys(hosts))),
-        provider=find_command_vendor(agent.runner["command"]).provider,
+        hosts=tuple(agent.allowed_hosts),
         may_ask=agent.ask_for_hosts and agent.runner.get("permissions") != "deny",
-        proxy_only=tuple(map(str, proxy_only)),
     )
-    with contextlib.suppress(CorralError):  # the agent's own check reports it
-        closed = apis.find_reach(network, agent.runner["command"], variables).closed
-        network = replace(network, closed=tuple(map(str, dict.fromkeys(closed))))
-    # The proxy trusts these authorities, and so must the tools behind a proxy that inspects TLS.
-    named = ":".join(variables.get(variable, "") for variable in proxies.PATH_VARIABLES)
-    authorities = [Path(path) for path in named.split(":") if path.startswith("/")]
-    bundles = [path for path in authorities if os.path.isfile(path)]  # noqa: PTH113  never raises
-    plan = replace(agent.plan_sandbox(*bundles), frozen=(*plan.frozen, *authorities))
-    return replace(agent, sandbox_plan=replace(plan, network=network))
+    plan = close_network(plan, given, [agent.runner], agent.collect_variables(), servers)
+    return replace(agent, sandbox_plan=plan)
 
 
 def _list_git_servers(name: str, agent: OwnAgent, sandboxes: Sequence[Sandbox]) -> list[Host]:

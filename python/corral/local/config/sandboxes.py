@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import pwd
 import shlex
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -23,11 +22,10 @@ from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import IMPORT_ROOT
 from corral.local.tools import installations, scripts, trials, visibility
 from corral.runner.acp.tools import mcp
+from corral.runner.planning import mounts
 from corral.runner.projects.environment_script import locate_script
-from corral.runner.projects.repository import follow_git_file
 from corral.runner.sandbox.confinement import SandboxPlan
-from corral.runner.sandbox.imports import select_vendors
-from corral.runner.sandbox.layout import TEMPORARY, is_within
+from corral.runner.sandbox.layout import is_within
 from corral.runner.sandbox.programs import passes_through
 
 HOMES_FOLDER: Final = location.HOMES_FOLDER
@@ -55,10 +53,7 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
     _warn_of_unprotected(described)
     for name, agent in confined.items():
         _check_paths(name, agent, directory)
-        all_servers = agent.runner.get("mcp_servers", {}).values()
-        servers = [server for server in all_servers if server.get("command")]
-        # A local MCP server runs inside, and reads its secrets itself.
-        secrets = [path for server in servers for path in mcp.list_server_secrets(server)]
+        servers = mounts.list_local_servers([agent.runner])
         tools = _select_tools(name, agent, excluded)
         tokens = [file for path in tools for file in installations.list_settings_files(path)]
         commands = [agent.runner["command"][0], *(server["command"] for server in servers)]
@@ -66,17 +61,15 @@ def add_plans(described: Description, directory: Path, config: Path) -> Descript
         plan = SandboxPlan(
             home=directory / HOMES_FOLDER / name,
             user_home=Path.home(),
-            program=agent.runner["command"][0],
             variables=agent.sandbox_variables,
-            readable=(*map(Path, (*agent.sandbox_readable, *secrets)), *tools),
+            readable=(*map(Path, agent.sandbox_readable), *tools),
             writable=tuple(map(Path, agent.sandbox_writable)),
-            workplaces=(Path(agent.directory), *_list_projects(agent, "shared")),
+            workplaces=(Path(agent.directory),),
             hidden=(*hidden, *tokens, agent.directory / location.OLD_PARENT),
-            frozen=(*settings, *_protect_sources(name, agent), *_protect_code(agent)),
-            helpers=tuple((server["command"], *server.get("args", ())) for server in servers),
-            vendors=select_vendors(agent.runner["command"], is_acp=agent.runner["kind"] == "acp"),
+            frozen=(*settings, *_protect_code(agent)),
             instructions=agent.sandbox_instructions,
         )
+        plan = mounts.add_runners(plan, [agent.runner], print_warning)
         confined[name] = replace(agent, sandbox_plan=plan)
     plans = [agent.plan_sandbox() for agent in confined.values()]
     for name, agent in confined.items():
@@ -122,7 +115,7 @@ def list_writable(agents: Iterable[OwnAgent]) -> Iterator[Path]:
     for agent in agents:
         if agent.sandbox:
             yield from map(Path, (agent.directory, *agent.sandbox_writable))
-            yield from _list_projects(agent, "shared")
+            yield from mounts.list_projects([agent.runner], "shared")
 
 
 def _select_tools(name: str, agent: OwnAgent, excluded: list[Path]) -> list[Path]:
@@ -151,35 +144,6 @@ def _list_secret_scripts(tools: Iterable[Path], commands: Iterable[str]) -> list
     return [script for script in secret_scripts if script.name not in needed]
 
 
-def _list_projects(agent: OwnAgent, checkout: str) -> list[Path]:
-    projects = agent.runner.get("projects", {}).values()
-    return [
-        Path(project["path"])
-        for project in projects
-        if project.get("checkout", "clone") == checkout
-    ]
-
-
-def _protect_sources(name: str, agent: OwnAgent) -> list[Path]:
-    """Return what must be read-only: Corral clones outside the sandbox, and trusts the source."""
-    sources = _list_projects(agent, "clone")
-    for source in tuple(sources):
-        if folder := follow_git_file(source):
-            sources.append(folder.parents[1] if folder.parent.name == "worktrees" else folder)
-    real = [Path(os.path.realpath(source)) for source in sources]
-    for path in (*map(Path, agent.sandbox_writable), *_list_projects(agent, "shared")):
-        if is_within(Path(os.path.realpath(path)), real):
-            raise ConfigError(
-                f"agents.{name}: {path} is the source of clones, so the sandbox must not write it",
-                hint='give the source a remote to push to, or set checkout = "shared"',
-            )
-    if is_within(Path(os.path.realpath(agent.directory)), real):
-        warning = f"{agent.directory} is the source of clones, so it is read-only in the sandbox"
-        print_warning(warning)
-        sources.append(Path(agent.directory))
-    return sources
-
-
 def _protect_code(agent: OwnAgent) -> list[Path]:
     """Return the agent's folders from which Corral loads code outside the sandbox."""
     folders = [sys.prefix, *(entry for entry in sys.path if entry.startswith("/"))]
@@ -187,7 +151,8 @@ def _protect_code(agent: OwnAgent) -> list[Path]:
     if (IMPORT_ROOT.parent / "corral").is_file():  # a checkout's script and environments
         code.append(IMPORT_ROOT.parent.resolve())
     named = [Path(path) for path in (agent.directory, *agent.sandbox_writable)]
-    writable = [Path(os.path.realpath(path)) for path in named + _list_projects(agent, "shared")]
+    named += mounts.list_projects([agent.runner], "shared")
+    writable = [Path(os.path.realpath(path)) for path in named]
     for path in writable:
         if path in code:
             warning = f"Corral loads code from {path}, so it is read-only in the sandbox"
@@ -254,14 +219,8 @@ def _check_paths(name: str, agent: OwnAgent, directory: Path) -> None:
 
 def _name_exposed(path: Path, deployment: Path) -> str:
     """Name what a sandbox must hide and this path would show, or return an empty text."""
-    homes = [str(Path.home())]
-    with contextlib.suppress(KeyError):
-        homes.append(pwd.getpwuid(os.geteuid()).pw_dir)
-    if any(Path(os.path.realpath(home)).is_relative_to(path) for home in homes):
-        return "your home"
-    sessions = [Path(TEMPORARY), Path(f"/run/user/{os.geteuid()}")]  # tmux, and the session bus
-    if any(folder.is_relative_to(path) for folder in sessions) or is_within(path, [Path("/proc")]):
-        return "your other processes"
+    if exposed := mounts.name_exposed(path):
+        return exposed
     if path.is_relative_to(deployment) and deployment / WORK_FOLDER not in path.parents:
         return "the deployment"
     return ""

@@ -20,7 +20,6 @@ import redis.asyncio
 from corral.core.errors import UnavailableError
 from corral.core.files import describe_loss
 from corral.core.redis.append_only import check_files, strip_trailing_zeros
-from corral.cowboy.settings import REPLY_FOLDER
 from corral.local.notes import print_note
 from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
@@ -41,7 +40,7 @@ from corral.local.stack.topology import (
     render,
 )
 from corral.runner.protocol.late import POST_KEY_FILE
-from corral.runner.protocol.names import CLONES_FOLDER
+from corral.runner.protocol.names import CLONES_FOLDER, REPLY_FOLDER
 
 REDIS = "redis"
 DAEMON = "daemon"

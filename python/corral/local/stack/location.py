@@ -12,6 +12,7 @@ from typing import Final
 
 from corral.core.errors import ConfigError
 from corral.local.notes import print_warning
+from corral.runner.protocol import names
 
 UP: Final = "up"
 BRIDGE: Final = "bridge"
@@ -19,7 +20,7 @@ ACCOUNT: Final = "account"  # a bridge without a Synapse
 AGENTS: Final = "agents"  # a gateway without a bridge
 KINDS: Final = (BRIDGE, ACCOUNT, UP, AGENTS)
 HOMES_FOLDER: Final = "homes"  # has NAME, the private home, and NAME.json while the sandbox is on
-PEOPLE_SUFFIX: Final = ".people"  # of the folder there with the other homes of an isolated agent
+PEOPLE_SUFFIX: Final = names.PEOPLE_SUFFIX
 OLD_PARENT: Final = Path(".corral")
 ROOT_PARENT: Final = Path("/var/lib/corral-up")  # PostgreSQL's user cannot enter root's home
 ID_CHARS: Final = 10  # the path must stay short enough for Unix sockets

@@ -147,7 +147,9 @@ class Homes:
         if name != OWNER:
             sandbox = sandbox.replace_home(self._locate_home(name))
         directory = None
-        if name != OWNER and not channel.read_record(records.PROJECT).get("name"):
+        shares_directory = isinstance(plan, ExecPlan) or plan.working_directory
+        has_project = channel.read_record(records.PROJECT).get("name")
+        if name != OWNER and shares_directory and not has_project:
             directory = self._locate_home(name).with_name("work")
         for session in sessions:
             carry_session(session, origins, sandbox, plan, directory)

@@ -22,12 +22,14 @@ class Reach:
     allowed: list[Host]
     closed: list[Host]
     reserved: list[Host]
+    askable: list[Host] | None = None
 
     def is_open(self, host: Host) -> bool:
-        is_allowed = host.is_listed(self.allowed) or host.matches_wildcard(self.allowed)
-        return is_allowed and not host.is_listed(self.closed)
+        return host.is_covered(self.allowed) and not host.is_listed(self.closed)
 
     def can_grant(self, host: Host) -> bool:
+        if self.askable is not None and not host.is_covered(self.askable):
+            return False
         names = {other.name for other in (*self.closed, *self.reserved)}
         return host.is_domain and host.name not in names
 
@@ -64,7 +66,8 @@ def find_reach(
         if logs_in or (has_login and not has_key):
             allowed += reserved
     allowed = [host for host in dict.fromkeys(allowed) if not host.is_listed(closed)]
-    return Reach(keyed, allowed, closed, reserved)
+    askable = None if plan.askable is None else parse_entries(plan.askable)
+    return Reach(keyed, allowed, closed, reserved, askable)
 
 
 def list_endpoints(

@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -50,6 +50,9 @@ class Host(NamedTuple):
             for entry in entries
             if entry.port == self.port
         )
+
+    def is_covered(self, entries: Sequence["Host"]) -> bool:
+        return self.is_listed(entries) or self.matches_wildcard(entries)
 
     def matches_wildcard(self, entries: Iterable["Host"]) -> bool:
         return any(

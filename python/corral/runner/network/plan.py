@@ -25,6 +25,7 @@ class NetworkPlan:
     may_ask: bool = True
     uses_login: bool = True  # only the owner's home has it
     proxy_only: tuple[str, ...] = ()  # those of `hosts` that get no address inside
+    askable: tuple[str, ...] | None = None  # if set, a chat can grant only these
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -250,6 +250,8 @@ class Projects:
         return "\n\n".join(paragraphs)
 
     def _locate_working_directory(self, channel: Channel) -> Path | str | None:
+        if not self._plan.working_directory:  # the conversation has its own, in any home
+            return None
         own = self.git.homes.locate_directory(channel) if self.git.homes else None
         return own or self._plan.working_directory
 

@@ -8,6 +8,10 @@ NAME_PART = r"[a-z][a-z0-9-]{0,30}"
 NAME_PATTERN = f"^{NAME_PART}$"
 DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
 CLONES_FOLDER = "clones"
+PEOPLE_SUFFIX = ".people"  # beside an isolated agent's home, this folder has its other homes
+# If this folder exists, it holds the reply socket alone. A sandbox mounts the folder, because a
+# restarted daemon makes a new socket.
+REPLY_FOLDER = "reply"
 
 
 def is_name(text: str) -> bool:

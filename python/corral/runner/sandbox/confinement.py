@@ -37,7 +37,7 @@ PROBE_TIMEOUT_S: Final = 20
 UNAVAILABLE: Final = "its sandbox cannot start; ask the operator"
 LIVE_SESSION: Final = "a sandbox cannot confine a live session; ask the operator"
 COMMON_FOLDER: Final = "common"
-_COMMON_PARTS: Final = (".ssh", ".config/git")
+COMMON_PARTS: Final = (".ssh", ".config/git")
 _NOT_VISIBLE_STATUS: Final = 97
 _INSTALL_HINT: Final = "install the package bubblewrap, such as: sudo apt install bubblewrap"
 _NAMESPACE_HINT: Final = (
@@ -102,6 +102,8 @@ class SandboxPlan:
         fields = {key: value for key, value in asdict(self).items() if value is not None}
         if self.network and not self.network.proxy_only:  # release 0.8 refuses the key
             del fields["network"]["proxy_only"]
+        if self.network and self.network.askable is None:  # likewise
+            del fields["network"]["askable"]
         return json.dumps(fields, default=os.fspath)
 
 
@@ -378,7 +380,7 @@ class Sandbox:
         if self.plan.network:
             for vendor in self._vendors:
                 texts |= vendor.isolated_files
-        common = {name: self._common / name for name in _COMMON_PARTS if self._common}
+        common = {name: self._common / name for name in COMMON_PARTS if self._common}
         names += common
         folders = [(home / name).parent for name in (*names, *texts, *self._list_instructions())]
         if not (folders and home.is_dir()):

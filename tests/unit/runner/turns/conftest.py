@@ -35,6 +35,7 @@ class Runner:
         self.channels = folder / "channels"
         self.clones = None
         self.sandbox = None
+        self.isolate = lambda config, inheritance: inheritance
         self.has_desk = False
         self.store = RecordStore(folder / "runs")
         self.store.open()
@@ -68,6 +69,7 @@ class Runner:
             "CONTINUE": str(self.folder / "continue"),
         }
         inheritance = Inheritance(inherited, env_files, directory=directory, sandbox=self.sandbox)
+        inheritance = self.isolate(config, inheritance)
         plans = build_plans(
             config, inheritance.variables, clones=self.clones, forges=inheritance.forges
         )

@@ -1,0 +1,98 @@
+"""A NixOS host's runner plans its own sandbox from the modules' facts."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from corral.core.errors import ConfigError
+from corral.cowboy.host_isolation import isolate_agent
+from corral.cowboy.settings import CowboySettings
+from tests.harness.agents.lab import write
+from tests.harness.forge.mocks import GitHubMock
+from tests.unit.runner.runner_host import AGENT
+from tests.unit.runner.turns.conftest import STUB
+from tests.unit.runner.turns.test_cloning import COMMIT, Shop
+from tests.unit.runner.turns.test_homes import SHELL, message
+from tests.unit.runner.turns.test_isolation import request_hosts
+
+TOKENS = {"SHOP_TOKEN": "token"}
+
+
+@pytest.fixture
+def turn_on(runner, tmp_path, monkeypatch):
+    """Return a function that isolates the runner from its next start."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    file = tmp_path / "isolation.json"
+    settings = CowboySettings(runtime_dir=tmp_path / "run", channels_dir=runner.channels)
+
+    def isolate(config, unit):
+        monkeypatch.setattr(CowboySettings, "load_sources", lambda *_: config)
+        given = {**unit.given, "CREDENTIALS_DIRECTORY": str(tmp_path / "credentials")}
+        return isolate_agent(AGENT, settings, file, replace(unit, given=given))
+
+    def write_facts(**facts):
+        write(file, json.dumps({"state": tmp_path, "client": "bridge", **facts}, default=str))
+        runner.isolate = isolate
+
+    return write_facts
+
+
+async def test_each_person_keeps_only_their_own_session_and_files(runner, turn_on, tmp_path):
+    command = [*STUB, "claude-agent-acp"]
+    await runner.start(command=command)
+    for name in ("ada", "bob"):
+        await runner.say(f"sh echo WORD-{name} | tee -a ~/shared own", **message(name))
+    turn_on(owner="ada")
+    await runner.start(command=command)
+    for name, other in (("ada", "bob"), ("bob", "ada")):
+        assert f"WORD-{name}" in await runner.say("show history", **message(name))
+        assert await runner.say("sh cat own ~/shared", **message(name)) == f"WORD-{name}"
+        assert other not in await runner.say(f"sh grep -rhs WORD {tmp_path}", **message(name))
+    assert (tmp_path / "shared").read_text().split() == ["WORD-ada", "WORD-bob"]
+
+
+async def test_another_owner_does_not_get_the_first_ones_home(runner, turn_on):
+    for name in ("ada", "bob"):
+        turn_on(owner=name)
+        await runner.start(**SHELL)
+        assert await runner.say(f"printf {name} >>~/word; cat ~/word", **message(name)) == name
+
+
+async def test_a_chat_can_grant_only_askable_hosts(runner, turn_on):
+    turn_on(askable_hosts=["*.docs.test"])
+    await runner.start()
+    question = await runner.run(request_hosts("a.docs.test", "a.docs.test:22", "other.test"))
+    assert b"reach `a.docs.test`?" in question.reply
+    assert b"Denied: `a.docs.test:22`, `other.test`" in (await runner.answer(question, "yes")).reply
+
+
+@pytest.mark.parametrize(
+    "path", [".", "channels", "isolated/scout.people", "credentials", "credentials/token", "copy"]
+)
+async def test_no_setting_shows_a_home_or_a_token(runner, turn_on, tmp_path, path):
+    for name in ("credentials/token", "copy"):
+        write(tmp_path / name, "the-forge-token")
+    turn_on(tokens=TOKENS, readable=[tmp_path / path])
+    with pytest.raises(ConfigError, match=r"would show a home|could read the token"):
+        await runner.start()
+
+
+@pytest.mark.suite("ci")
+async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_on, tmp_path):
+    with GitHubMock(tmp_path / "forge") as mock:
+        shop = Shop(runner)
+        remote = f"{mock.url}/acme/shop.git"
+        await shop.start(
+            f"git clone -q {mock.bare} shop; git -C shop remote set-url origin {remote}"
+        )
+        branch = await runner.say(f"sh {COMMIT} Earlier; git branch --show-current")
+        write(tmp_path / "credentials/token", f"{mock.token}\n")
+        write(tmp_path / "credentials/shown", "")
+        turn_on(tokens=TOKENS, credentials=["shown"])
+        project = {"path": str(shop.home / "shop"), "token_env": "SHOP_TOKEN", "forge": "github"}
+        await runner.start(projects={"shop": project}, default_project="shop")
+        pushed = await runner.say("sh git push; git log -1 --format='%H %s'")
+        assert f"{mock.read_branch(branch.split()[-1])} Earlier" in pushed
+        search = f"ls $CREDENTIALS_DIRECTORY; grep -rls {mock.token} {tmp_path} /proc/*/environ"
+        assert await runner.say(f"sh {search}") == "shown"
