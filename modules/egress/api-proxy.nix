@@ -9,12 +9,15 @@ let
   cfg = config.services.cowboy;
   derived = import ./derived.nix { inherit lib cfg; };
   inherit (import ../common/option-types.nix { inherit lib; }) urlParts;
+  credentials = import ./credentials.nix { inherit lib; };
 
   forward =
     { api, unit, ... }:
     let
       url = urlParts api.url;
       scheme = lib.optionalString (lib.toLower api.header == "authorization") "Bearer ";
+      # Caddy deletes headers after it has set them.
+      others = lib.filter (name: lib.toLower name != lib.toLower api.header) credentials.headers;
     in
     {
       match = lib.singleton {
@@ -26,6 +29,8 @@ let
         handler = "reverse_proxy";
         upstreams = [ { dial = "${url.host}:${url.port}"; } ];
         flush_interval = "10ms";
+        # With its own credential, an agent could store data in somebody else's account.
+        headers.request.delete = lib.optionals (!api.forwardCredentials) others;
         headers.request.set = {
           Host = [ url.authority ];
           ${api.header} = [ "${scheme}@KEY@" ];

@@ -4,6 +4,7 @@ let
   inherit (lib) mkOption types;
   optionTypes = import ../common/option-types.nix { inherit lib; };
   providers = lib.importJSON ../../python/corral/runner/vendors/providers.json;
+  credentials = import ./credentials.nix { inherit lib; };
   headerName = types.strMatching "[A-Za-z0-9-]+";
   variable = types.nullOr (types.strMatching "[A-Za-z_][A-Za-z0-9_]*");
 
@@ -23,7 +24,7 @@ let
     };
 
   api =
-    agent:
+    agent: agentOptions:
     { name, config, ... }:
     let
       inherit (optionTypes.urlParts config.url) path;
@@ -50,6 +51,19 @@ let
         header = byProvider "header" headerName "Authorization" "Api-Key" ''
           Request header for the key. In `Authorization`, the key is sent as a bearer token.
         '';
+        forwardCredentials = mkOption {
+          type = types.bool;
+          default = credentials.isGateway config.url && credentials.mayHaveOwn agentOptions;
+          defaultText = lib.literalMD ''
+            true if `url` is no provider's, and the agent has secret files or a credential in
+            `runner.environment`
+          '';
+          example = true;
+          description = ''
+            Whether to forward the agent's own `Authorization`, `X-Api-Key` and `X-Goog-Api-Key`,
+            for a gateway that needs one beside `header`.
+          '';
+        };
         baseUrlVariable = byProvider "baseUrlVariable" variable null "OPENAI_BASE_URL" ''
           Environment variable that gives `baseUrl` to runs.
         '';
@@ -74,7 +88,7 @@ let
     };
 
   agent =
-    { name, ... }:
+    { name, config, ... }:
     {
       options = {
         egress.allowedHosts = mkOption {
@@ -98,7 +112,7 @@ let
           description = "Entries of `services.cowboy.hostServices` that runs may reach.";
         };
         apis = mkOption {
-          type = types.attrsOf (types.submodule (api name));
+          type = types.attrsOf (types.submodule (api name config));
           default = { };
           example.anthropic.keyFile = "/run/secrets/anthropic-key";
           description = ''

@@ -78,3 +78,29 @@ def test_an_assertion_names_the_option(text, start):
 def test_exposure_is_at_most_2(host, unit):
     rendered = rendered_hosts.rendered(rendered_hosts.MACHINES / f"{host}.nix")
     assert verify.exposure(rendered, f"{unit}.service") <= 2.0
+
+
+GATEWAY = 'apis.anthropic.url = "https://gateway.test";'
+SECRETS = 'environmentFiles = [ "/run/secrets/a" ];'
+CUSTOM = 'runner.environment.ANTHROPIC_CUSTOM_HEADERS = "X-Team: a\\n%s: b";'
+OTHERS = ["Authorization", "X-Goog-Api-Key"]
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize(
+    ("options", "removed"),
+    [
+        (SECRETS, OTHERS),
+        ('apis.anthropic.header = "authorization";', ["X-Api-Key", "X-Goog-Api-Key"]),
+        (GATEWAY + CUSTOM % "Cf-Aig-Authorization", OTHERS),
+        (GATEWAY + CUSTOM % "Authorization", []),
+        (GATEWAY + SECRETS, []),
+    ],
+)
+def test_an_agents_credentials_pass_only_if_a_gateway_may_need_them(options, removed):
+    host = f"""[ {{ services.corral.enable = true; services.cowboy.agents.a = {{
+      runner.preset = "claude"; apis.anthropic.keyFile = "/run/key"; {options}
+    }}; }} ]"""
+    text = "config.systemd.services.corral-api-a_anthropic.environment.SETTINGS.text"
+    route, _ = hosts.one(host, f"(builtins.fromJSON {text}).apps.http.servers.api.routes")
+    assert route["handle"][0]["headers"]["request"]["delete"] == removed
