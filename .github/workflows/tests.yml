@@ -43,3 +43,16 @@ jobs:
         with:
           enable_kvm: true
       - run: nix build -L .#checks.x86_64-linux.vm-chain_kills
+
+  nixos-next:
+    name: The same on NixOS 26.11
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: cachix/install-nix-action@v31
+        with:
+          enable_kvm: true
+      - run: >-
+          nix build -L .#checks.x86_64-linux.vm-chain_kills
+          --override-input nixpkgs github:NixOS/nixpkgs/nixos-26.11

@@ -25,5 +25,5 @@ def test_it_runs_the_oldest_and_the_newest_python():
 
 @pytest.mark.suite("quick")
 def test_it_builds_the_check_that_the_readme_names():
-    (command,) = re.findall(r"nix build .*", WORKFLOW.read_text())
+    (command,) = set(re.findall(r"nix build .*", WORKFLOW.read_text()))
     assert command in (ROOT / "tests/README.md").read_text()
