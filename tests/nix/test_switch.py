@@ -5,6 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from corral.local.servers.wait import until
+from corral.runner.protocol.restart_lock import is_switching
+from tests.harness.agents.lab import write_script
 from tests.nix import hosts, nix, verify
 
 BASE = """{
@@ -121,3 +124,16 @@ def test_only_affected_units_restart(before, change, tmp_path):
     assert switch(before, after) == tuple(set(names.split()) for names in CHANGES[change])
     drained = ["a"] if "cowboy-runner-a" in CHANGES[change][0] else []
     assert list_drained(tmp_path, before, after) == drained
+
+
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize("action", ["switch", "boot"])
+def test_a_runner_sees_a_switch_only_while_it_lasts(tmp_path, action):
+    program = tmp_path / ".switch-to-configuration-wrapped"
+    check = f"bash {nix.ROOT}/modules/cowboy/switch-lock.sh {action} {tmp_path}/new {tmp_path}"
+    write_script(program, f"sh -c '{check}; echo $?'", "read")
+    with subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline() == b"0\n"
+        assert is_switching(tmp_path) == (action == "switch")
+        process.kill()
+    until(lambda: not is_switching(tmp_path), 30, "the end of the lock")

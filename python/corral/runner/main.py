@@ -131,6 +131,8 @@ class _Runner:
         if not self._failed:
             if restart_lock.is_restarting(options.socket.parent):
                 starter.expect_restart()
+            if restart_lock.is_switching(options.socket.parent):
+                starter.expect_switch()
             if runs.unfinished:
                 starter.check_for_reboot()
             await self._shut_down(runs, server)

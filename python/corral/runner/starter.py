@@ -272,6 +272,10 @@ class Starter:
         for pool in self._pools.values():
             pool.is_restarting = True
 
+    def expect_switch(self) -> None:
+        for pool in self._pools.values():
+            pool.is_switching = True
+
     def check_for_reboot(self) -> None:
         """Count the machine's orderly shutdown as a restart. Call it before the runs stop."""
         pools = [pool for pool in self._pools.values() if pool.plan.auto_continue]

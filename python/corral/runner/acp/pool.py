@@ -78,6 +78,7 @@ class Pool:
     ) -> None:
         self.plan = plan
         self.is_restarting = False  # so the runner's shutdown counts as a kill
+        self.is_switching = False  # likewise, unless the agent may have started the switch
         self.is_rebooting = False  # likewise, also in the next boot
         self.limits = launcher.limits
         self.spool = Spool(agent, source, channels)

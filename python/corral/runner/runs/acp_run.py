@@ -195,13 +195,17 @@ class AcpRun(BaseRun):
 
     def _judge_shutdown(self, conversation: Conversation) -> Obstacle | None:
         """Return why the runner's shutdown does not count as a planned restart, if it does not."""
-        if not self._pool.is_rebooting:
-            return None if self._pool.is_restarting else Obstacle.SHUTDOWN
-        # The retry of a task that has rebooted the machine could reboot it again.
+        # The retry of a task that has rebooted or switched the machine could do that again.
         account = conversation.account
         is_able = not conversation.connection.is_sandboxed and reboots.is_administrator()
-        is_recent = mono_s() < account.last_command_s + reboots.SUSPECT_S
-        return Obstacle.REBOOT if account.has_named_reboot or (is_able and is_recent) else None
+        since_command_s = mono_s() - account.last_command_s
+        if self._pool.is_rebooting:
+            is_suspect = is_able and since_command_s < reboots.SUSPECT_S
+            return Obstacle.REBOOT if account.has_named_reboot or is_suspect else None
+        if self._pool.is_switching:
+            is_suspect = is_able and since_command_s < reboots.SWITCH_SUSPECT_S
+            return Obstacle.SHUTDOWN if account.has_named_switch or is_suspect else None
+        return None if self._pool.is_restarting else Obstacle.SHUTDOWN
 
     def _collect_output(self, conversation: Conversation) -> tuple[bytes, bytes]:
         """Return the ends of the agent's stdout and stderr, for the operator."""

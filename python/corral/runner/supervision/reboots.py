@@ -1,4 +1,4 @@
-"""Tell the machine's orderly shutdown from a stop of the runner, and who may have asked for it."""
+"""Recognise the machine's orderly shutdown, and who may have asked for it or for a NixOS switch."""
 
 import contextlib
 import grp
@@ -9,9 +9,13 @@ from typing import Final
 
 QUERY_TIMEOUT_S: Final = 3.0
 SUSPECT_S: Final = 30.0  # from a script's request for a reboot to the runner's SIGTERM
+SWITCH_SUSPECT_S: Final = 3600.0  # a switch builds the system and waits for turns first
 _ADMIN_GROUPS: Final = ("sudo", "wheel", "admin")
 _REBOOT: Final = re.compile(
     r"\b(?:reboot|shutdown|poweroff|halt|kexec|telinit|init\s+[06])\b", re.IGNORECASE
+)
+_SWITCH: Final = re.compile(
+    r"\b(?:nixos-rebuild|nixos-upgrade|switch-to-configuration|nh\s+os|colmena|deploy-rs)\b"
 )
 
 
@@ -29,6 +33,10 @@ def is_machine_stopping() -> bool:
 
 def names_reboot(command: str) -> bool:
     return _REBOOT.search(command) is not None
+
+
+def names_switch(command: str) -> bool:
+    return _SWITCH.search(command) is not None
 
 
 def is_administrator() -> bool:

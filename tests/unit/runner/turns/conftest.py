@@ -82,6 +82,7 @@ class Runner:
         self.list_disk_faults = self._starter.list_disk_faults
         self.list_script_warnings = self._starter.list_script_warnings
         self.check_for_reboot = self._starter.check_for_reboot
+        self.expect_switch = self._starter.expect_switch
         self.expect_restart = self._starter.expect_restart
         self._starter.send_late_output(self._events.put_nowait)
         self.table = RunTable(self._starter, self.store, {}, self._events.put_nowait, lambda: None)

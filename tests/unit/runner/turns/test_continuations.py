@@ -162,6 +162,32 @@ async def test_an_orderly_reboot_is_a_safe_stop_unless_the_agent_may_have_caused
     assert (bool(failure.safe_stop_ms), failure.obstacle) == (not obstacle, obstacle)
 
 
+@pytest.mark.parametrize(
+    ("command", "is_admin", "obstacle"),
+    [
+        ("make", False, ""),
+        ("systemctl start --no-block nixos-upgrade", False, "shutdown"),
+        ("./upgrade", True, "shutdown"),
+    ],
+)
+async def test_a_switch_is_a_safe_stop_unless_the_agent_may_have_caused_it(
+    runner, monkeypatch, command, is_admin, obstacle
+):
+    monkeypatch.setattr(reboots, "is_administrator", lambda: is_admin)
+    ready = runner.folder / "ready"
+    await runner.start(command=CLAUDE, auto_continue=True)
+    prepared = await runner.prepare(f"tool execute {command}\nsync\ntouch {ready}\nawait-cancel")
+    runner.table.handle(Go(prepared.turn, 1))
+    await until_true(ready.exists, WAIT_S, "the first steps")
+    runner.expect_switch()
+    runner.table.stop()
+    await until_true(lambda: not runner.table.unfinished, WAIT_S, "the shutdown")
+    await runner.start(command=CLAUDE, auto_continue=True)
+    runner.table.handle(Query(((prepared.turn, 1),)))
+    failure = (await runner.wait_for(RunState)).failure
+    assert (bool(failure.safe_stop_ms), failure.obstacle) == (not obstacle, obstacle)
+
+
 async def test_an_error_reports_progress_and_a_reset_although_a_command_runs(runner):
     await runner.start(auto_continue=True)
     reset = datetime.now(UTC).replace(second=0, microsecond=0) + timedelta(hours=1)

@@ -29,7 +29,7 @@ from corral.runner.acp.work.request_processes import RequestProcesses
 from corral.runner.acp.work.work_log import CALLS_KEPT_MAX, Call, WorkLog
 from corral.runner.replies.redaction import Secrets
 from corral.runner.supervision.processes import read_arguments
-from corral.runner.supervision.reboots import names_reboot
+from corral.runner.supervision.reboots import names_reboot, names_switch
 from corral.runner.vendors.default import Mark, Vendor
 from corral.runner.vendors.registry import has_mark
 from corral.runner.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn
@@ -91,6 +91,7 @@ class WorkAccount:
         self.starter = Origin()  # of what the agent does between prompts, as far as is known
         self.unreported_turns = 0  # its own, since the producer was last told
         self.has_named_reboot = False  # in a command
+        self.has_named_switch = False  # likewise
         self.last_command_s = -math.inf  # when it last reported on one
         self.has_had_goal = False
         self.reports_subagents = False  # it has reported one
@@ -378,6 +379,8 @@ class WorkAccount:
         self.last_command_s = mono_s()
         if names_reboot(command):
             self.has_named_reboot = True
+        if names_switch(command):
+            self.has_named_switch = True
 
     def _has_running_call(self) -> bool:
         return bool(self._list_running_calls())
