@@ -1,12 +1,15 @@
 # shellcheck shell=bash
 # Writes a backup into DIRECTORY, verifies it, and deletes all but the newest KEEP backups.
 # A failed or killed run deletes no backup. Folders with other names are left alone.
+# A backup that lacks only unreadable files of a home counts, but the unit fails to report them.
 set -euo pipefail
 shopt -s nullglob
 
 cd "$DIRECTORY"
 rm -rf .partial .expired
-corral backup .partial
+status=0
+corral backup .partial || status=$?
+[ "$status" -le 1 ] || exit "$status"
 corral restore --check .partial
 
 # Listed before the rename, so that the new backup stays even if the clock was set back.
@@ -18,3 +21,4 @@ for ((index = 0; index <= ${#older[@]} - KEEP; index++)); do
   mv -T "${older[index]}" .expired
   rm -rf .expired
 done
+exit "$status"

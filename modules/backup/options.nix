@@ -47,6 +47,15 @@ in
         example = 30;
         description = "Number of backups to keep. Older ones are deleted after a verified backup.";
       };
+      includeHomes = mkOption {
+        type = types.bool;
+        default = false;
+        example = true;
+        description = ''
+          Whether each backup holds a full copy of the agents' folders in `/var/lib/cowboy-agents`,
+          without package caches. The home of an existing `user` is not included.
+        '';
+      };
       includeSynapse = mkOption {
         type = types.bool;
         default = services.corral.public.enable;

@@ -34,3 +34,9 @@ def test_a_failed_or_killed_backup_deletes_nothing(tmp_path, trouble):
     status, names = back_up(tmp_path, 1, trouble)
     assert status != 0
     assert names == {*OLD, "mine"}
+
+
+def test_an_unreadable_file_is_reported_and_does_not_cost_the_backup(tmp_path):
+    status, names = back_up(tmp_path, 4, '[ "$1" = restore ] || { mkdir "$2"; exit 1; }')
+    assert status == 1
+    assert names > {*OLD, "mine"}

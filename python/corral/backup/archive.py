@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from corral.backup.disk import FOLDER_FLAGS
 from corral.backup.manifest import CHUNK_BYTES, Missing
 from corral.core.errors import StorageError
 from corral.core.text import printable
@@ -24,18 +25,18 @@ def pack(
 ) -> list[Missing]:
     """Return what could not be read. Raises `OSError` if the archive cannot be written.
 
-    Links are not followed. `added` are further files, by name.
+    No link is followed, even if it appears meanwhile. `added` are further files, by name.
     """
     missing = []
     with tarfile.open(fileobj=target, mode="w") as archive:
-        pending = sorted(root.iterdir(), reverse=True)
+        pending = [root]
         while pending:
             path = pending.pop()
             if excluded(path):
                 continue
             name = str(path.relative_to(root))
             try:
-                pending += _add(archive, path, name)
+                pending += _add(archive, root, path)
             except _UnreadableError as error:
                 if error.errno != errno.ENOENT:  # deleted meanwhile
                     missing.append(Missing(path=printable(name), reason=str(error.strerror)))
@@ -59,27 +60,54 @@ def _reading() -> Iterator[None]:
         raise _UnreadableError(error.errno, error.strerror) from error
 
 
-def _add(archive: tarfile.TarFile, path: Path, name: str) -> list[Path]:
+def _add(archive: tarfile.TarFile, root: Path, path: Path) -> list[Path]:
     """Return what a folder contains, the last name first."""
+    relative = path.relative_to(root)
     with _reading():
-        status = path.lstat()
-    member = tarfile.TarInfo(name)
+        if path == root:
+            return sorted(root.iterdir(), reverse=True)
+        path.lstat()  # fails if the path is too long to be restored
+        parent = _open_folder(root, relative.parent)
+    try:
+        names = _add_entry(archive, parent, relative)
+    finally:
+        os.close(parent)
+    return [path / name for name in sorted(names, reverse=True)]
+
+
+def _open_folder(root: Path, relative: Path) -> int:
+    folder = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
+    for name in relative.parts:
+        parent = folder
+        try:
+            folder = os.open(name, FOLDER_FLAGS, dir_fd=parent)
+        finally:
+            os.close(parent)
+    return folder
+
+
+def _add_entry(archive: tarfile.TarFile, parent: int, relative: Path) -> list[str]:
+    """Add one entry of the open folder `parent`. Return the names in it, if it is a folder."""
+    name = relative.name
+    with _reading():
+        status = os.lstat(name, dir_fd=parent)
+    member = tarfile.TarInfo(str(relative))
     member.mode = stat.S_IMODE(status.st_mode)
     member.mtime = int(status.st_mtime)
     if stat.S_ISDIR(status.st_mode):
         member.type = tarfile.DIRTYPE
         archive.addfile(member)
-        with _reading():
-            return sorted(path.iterdir(), reverse=True)
+        with _open_entry(name, parent) as folder:
+            return os.listdir(folder)  # noqa: PTH208  a descriptor
     if stat.S_ISLNK(status.st_mode):
         member.type = tarfile.SYMTYPE
         with _reading():
-            member.linkname = str(path.readlink())
+            member.linkname = os.readlink(name, dir_fd=parent)
         archive.addfile(member)
     elif stat.S_ISREG(status.st_mode):
         # The header needs the size before the content, which may change while it is read.
         with tempfile.SpooledTemporaryFile(SPOOL_MAX_BYTES) as copy:
-            for chunk in _read_chunks(path):
+            for chunk in _read_chunks(name, parent):
                 copy.write(chunk)
             member.size = copy.tell()
             copy.seek(0)
@@ -87,19 +115,35 @@ def _add(archive: tarfile.TarFile, path: Path, name: str) -> list[Path]:
     return []
 
 
-def _read_chunks(path: Path) -> Iterator[bytes]:
-    with _reading(), path.open("rb") as file:
-        while chunk := file.read(CHUNK_BYTES):
+@contextlib.contextmanager
+def _open_entry(name: str, parent: int) -> Iterator[int]:
+    """By now it may be a link, or a pipe that would block."""
+    with _reading():
+        entry = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
+        try:
+            yield entry
+        finally:
+            os.close(entry)
+
+
+def _read_chunks(name: str, parent: int) -> Iterator[bytes]:
+    with _open_entry(name, parent) as file:
+        while chunk := os.read(file, CHUNK_BYTES):
             yield chunk
 
 
 def unpack(source: Path, root: Path) -> None:
+    with source.open("rb") as file:
+        unpack_file(file, root)
+
+
+def unpack_file(source: BinaryIO, root: Path) -> None:
     """Links are created last, so that no file is written through one."""
-    with tarfile.open(source, mode="r:") as archive:
+    with tarfile.open(fileobj=source, mode="r:") as archive:
         for member in sorted(archive, key=lambda member: member.issym()):
             path = root / member.name
             if not path.parent.resolve().is_relative_to(root.resolve()) or path.name == "..":
-                raise StorageError(f"{source}: {member.name!r} is outside the deployment")
+                raise StorageError(f"{source.name}: {member.name!r} is outside the deployment")
             if member.isdir():
                 path.mkdir(mode=member.mode | 0o700, exist_ok=True)
             elif member.issym():

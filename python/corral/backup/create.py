@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from corral import __version__, programs
-from corral.backup import disk, manifest, postgres, redis_aof, synapse
+from corral.backup import disk, homes, manifest, postgres, redis_aof, synapse
 from corral.backup.manifest import File, Manifest, Missing, Owner, Taken
 from corral.backup.paths import (
     BRIDGE,
@@ -62,6 +62,7 @@ def create_backup(
         one_moment = False
     run.copy_remaining_files()
     run.store_outputs(DEPLOYMENT, others or {})
+    unread = run.copy_homes()
     run.copy_synapse()
     contents = Manifest(
         corral=__version__,
@@ -72,9 +73,11 @@ def create_backup(
         taken=run.taken,
         folders=run.folders,
         files=run.kept,
-        missing=list(missing),
+        missing=[*missing, *unread],
     )
     manifest.write(target, contents)
+    for line in contents.describe_missing():
+        tell(line)
     return contents
 
 
@@ -137,6 +140,15 @@ class BackupRun:
         self._copy_databases([name for name in self.places if name.startswith(TAMQ)])
         for place in self.places.values():
             self._copy_files(place)
+
+    def copy_homes(self) -> list[Missing]:
+        """Return what cannot be read. They follow the ledgers, so they have each finished turn."""
+        missing: list[Missing] = []
+        writers = {
+            home.file_name: functools.partial(home.back_up, missing) for home in self.host.homes
+        }
+        self.store_outputs(homes.PART, writers)
+        return missing
 
     def copy_synapse(self) -> None:
         """Last, so that it has every event and transaction id that the bridge's ledger knows."""

@@ -8,7 +8,9 @@ import grp
 import hashlib
 import os
 import pwd
+import sqlite3
 import stat
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -31,6 +33,27 @@ def open_folder(folder: Path, *below: str) -> Iterator[int]:
             descriptor = os.open(name, FOLDER_FLAGS, dir_fd=descriptor)
             stack.callback(os.close, descriptor)
         yield descriptor
+
+
+@contextlib.contextmanager
+def switch_user(user: str, subject: str) -> Iterator[None]:
+    """Switch the effective ids, if this is root, and report I/O errors as `StorageError`."""
+    with contextlib.ExitStack() as stack:
+        if os.geteuid() == 0:
+            try:
+                account = pwd.getpwnam(user)
+            except KeyError:
+                raise ConfigError(f"this host has no user {user}") from None
+            stack.callback(os.setgroups, os.getgroups())
+            stack.callback(os.setegid, os.getegid())
+            stack.callback(os.seteuid, 0)
+            os.setgroups(os.getgrouplist(user, account.pw_gid))
+            os.setegid(account.pw_gid)
+            os.seteuid(account.pw_uid)
+        try:
+            yield
+        except (OSError, sqlite3.Error, tarfile.TarError) as error:
+            raise StorageError(f"{subject}, as the user {user}: {error}") from error
 
 
 def owner_of(path: Path) -> Owner:
@@ -109,7 +132,9 @@ def restore_file(source: Path, name: str, folder: int, owner: Owner) -> None:
 def make_folder(folder: Path, owner: Owner) -> None:
     """Create a folder with its recorded owner. Missing parents belong to root."""
     with _storage_errors(folder):
-        folder.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        with contextlib.suppress(FileExistsError):
+            folder.parent.mkdir(parents=True)
+            folder.parent.chmod(0o755)  # whatever the umask: the folder's owner must pass
         folder.mkdir(mode=0o700, exist_ok=True)
         descriptor = os.open(folder, FOLDER_FLAGS)
         try:

@@ -48,7 +48,7 @@ class Taken(Described):
 
 
 class Missing(Described):
-    """A file, or a folder's content, that could not be read. The path is below the deployment."""
+    """An unreadable file, or folder's content. A relative path is below the deployment."""
 
     path: str
     reason: str

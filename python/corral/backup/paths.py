@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral import programs
+from corral.backup.homes import Home
 from corral.backup.synapse import Synapse
 
 BRIDGE: Final = "bridge"
@@ -94,6 +95,12 @@ class Host:
         """The local Synapse, if backups include it."""
         settings = _read_settings(self.etc / "corral/synapse.json")
         return Synapse.model_validate(settings) if settings else None
+
+    @property
+    def homes(self) -> list[Home]:
+        """The agents' homes, if backups include them."""
+        settings = _read_settings(self.etc / "corral/homes.json")
+        return [Home.model_validate(home) for home in settings.get("homes", ())]
 
     @property
     def secrets(self) -> list[Path]:

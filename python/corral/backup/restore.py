@@ -1,5 +1,6 @@
 """Restore a backup while the services are stopped."""
 
+import os
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -7,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from corral import __version__
-from corral.backup import disk, manifest, postgres, synapse
+from corral.backup import disk, homes, manifest, postgres, synapse
 from corral.backup.create import DUMP
 from corral.backup.manifest import File, Manifest
 from corral.backup.paths import BRIDGE, DEPLOYMENT, REDIS, Host, Place
@@ -48,6 +49,7 @@ def restore(
     restoring.restore_bridge()
     for name in contents.folders:
         restoring.restore_place(host.places()[name])
+    restoring.restore_homes()
     if server:
         server.restore(source / synapse.PART, replace=replace)
         tell(f"{synapse.PART}: database, signing key and uploads restored")
@@ -97,6 +99,8 @@ class RestoreRun:
         """Raise if any precondition fails."""
         places = self.host.places()
         unknown = sorted(self.found.folders.keys() - places.keys())
+        stored = {name for name in self.found.files if name.startswith(f"{homes.PART}/")}
+        unknown += sorted(stored - self._homes.keys())
         if unknown or (self._has_ledger and not postgres.is_local(self.host.ledger)):
             raise ConfigError(
                 f"the backup has {', '.join(unknown or [BRIDGE])}, which this host lacks",
@@ -112,6 +116,7 @@ class RestoreRun:
             names = " ".join(running)
             raise UsageError(f"{names}: still running", hint=f"systemctl stop {names}")
         occupied = [places[name].folder for name in self.found.folders if _has_state(places[name])]
+        occupied += [home.folder for home in self._homes.values() if home.list_state()]
         if self.server and self.server.has_state():
             occupied.append(self.server.signing_key.parent)
         if occupied and not self.replace:
@@ -123,6 +128,17 @@ class RestoreRun:
     @property
     def _has_ledger(self) -> bool:
         return f"{BRIDGE}/{DUMP}" in self.found.files
+
+    @property
+    def _homes(self) -> dict[str, homes.Home]:
+        """This host's homes that the backup has, by their archive's name."""
+        named = {f"{homes.PART}/{home.file_name}": home for home in self.host.homes}
+        return {name: home for name, home in named.items() if name in self.found.files}
+
+    def restore_homes(self) -> None:
+        for name, home in self._homes.items():
+            home.restore(self.source / name, self.tell)
+            os.sync()
 
     def restore_bridge(self) -> None:
         if self._has_ledger:

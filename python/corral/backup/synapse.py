@@ -6,19 +6,17 @@ it could not reach itself.
 
 import contextlib
 import os
-import pwd
 import shutil
 import sqlite3
 import tarfile
-from collections.abc import Iterator
 from importlib.resources import files
 from pathlib import Path
 from typing import IO, BinaryIO, Final
 
 from pydantic import BaseModel
 
-from corral.backup import postgres
-from corral.core.errors import ConfigError, StorageError
+from corral.backup import disk, postgres
+from corral.core.errors import StorageError
 
 PART: Final = "synapse"
 DUMP: Final = "database.dump"
@@ -60,7 +58,7 @@ class Synapse(BaseModel):
         if name == DUMP:
             postgres.dump(self.database, self.user, target, f"--exclude-table-data={ONE_TIME_KEYS}")
             return
-        with _as_user(self.user):
+        with disk.switch_user(self.user, "Synapse's files"):
             if name == SQLITE:
                 _copy_sqlite(Path(self.database), target)
             elif name == SIGNING_KEY:
@@ -77,7 +75,7 @@ class Synapse(BaseModel):
                 name: stack.enter_context((folder / name).open("rb")) for name in self.file_names
             }
             # Only now: Synapse's user may be unable to open the backup's files.
-            stack.enter_context(_as_user(self.user))
+            stack.enter_context(disk.switch_user(self.user, "Synapse's files"))
             if self.uses_sqlite:
                 # SQLite would apply a leftover journal to the restored database.
                 for suffix in ("-wal", "-shm", "-journal"):
@@ -90,27 +88,6 @@ class Synapse(BaseModel):
                 _write_file(sources[SIGNING_KEY], key)
             _unpack_uploads(sources[MEDIA], self.media)
         os.sync()
-
-
-@contextlib.contextmanager
-def _as_user(user: str) -> Iterator[None]:
-    """Switch the effective ids, if this is root, and report I/O errors as `StorageError`."""
-    with contextlib.ExitStack() as stack:
-        if os.geteuid() == 0:
-            try:
-                account = pwd.getpwnam(user)
-            except KeyError:
-                raise ConfigError(f"this host has no user {user}") from None
-            stack.callback(os.setgroups, os.getgroups())
-            stack.callback(os.setegid, os.getegid())
-            stack.callback(os.seteuid, 0)
-            os.setgroups(os.getgrouplist(user, account.pw_gid))
-            os.setegid(account.pw_gid)
-            os.seteuid(account.pw_uid)
-        try:
-            yield
-        except (OSError, sqlite3.Error, tarfile.TarError) as error:
-            raise StorageError(f"Synapse's files, as the user {user}: {error}") from error
 
 
 def _copy_sqlite(database: Path, target: BinaryIO) -> None:

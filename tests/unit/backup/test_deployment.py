@@ -4,7 +4,6 @@ import errno
 import os
 import stat
 import tarfile
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -122,14 +121,14 @@ def test_a_backup_names_an_unreadable_file_and_fails(tmp_path, monkeypatch):
     (folder / "env").touch()
     for name in ("locked", "other"):
         (folder / "work" / name).write_text(name)
-    opener = Path.open  # root would read a file of mode 0
+    opener = os.open  # root would read a file of mode 0
 
     def open_unless_locked(path, *arguments, **options):
-        if path.name == "locked":
+        if path == "locked":
             raise PermissionError(errno.EACCES, "Permission denied")
         return opener(path, *arguments, **options)
 
-    monkeypatch.setattr(Path, "open", open_unless_locked)
+    monkeypatch.setattr(os, "open", open_unless_locked)
     target = tmp_path / "backup"
     done = run_backup(folder, target, monkeypatch)
     assert done.exit_code == 1

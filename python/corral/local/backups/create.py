@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from corral.backup import archive, create
+from corral.backup.caches import find_caches
 from corral.backup.manifest import Manifest, Missing
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.local import lookup, stores
-from corral.local.backups.caches import find_caches
-from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
+from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost, list_homes
 from corral.local.config import agents, description, file, last_start, toml_text
 from corral.local.config.paths import list_paths, locate_files
 from corral.local.config.toml_text import Tables
@@ -57,7 +57,7 @@ def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) ->
     config = file.ConfigFile.find(directory, may_use_copy=True)
     tables = _resolve_paths(config, directory)
     missing: list[Missing] = []
-    caches = find_caches(directory)
+    caches = find_caches(list_homes(directory))
     added = {}
     # A file that --config named goes into the backup as the deployment's own corral.toml.
     if config.path != directory / file.FILE_NAME:
@@ -80,8 +80,6 @@ def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) ->
         tell(f"left out: package caches in the sandboxes' homes, which tools fill again ({names})")
     for line in _list_outside(tables, directory):
         tell(f"not in the backup: {line}")
-    for line in manifest.describe_missing():
-        tell(line)
     return manifest
 
 

@@ -9,6 +9,7 @@ from typing import Final, Self
 from pydantic import BaseModel
 
 from corral import programs
+from corral.backup.homes import Home
 from corral.backup.paths import APPEND_ONLY, COWBOY, GATEWAY, REDIS, Host, Place
 from corral.backup.synapse import Synapse
 from corral.local.config.homes import SET_ASIDE
@@ -95,6 +96,11 @@ class LocalHost(Host):
             signing_key=folder / "signing.key",
             media=folder / "media",
         )
+
+    @property
+    def homes(self) -> list[Home]:
+        """None: the archive of the deployment's folder has them."""
+        return []
 
     def places(self) -> dict[str, Place]:
         side = self.agent_folder

@@ -1,10 +1,9 @@
-"""The package caches in the sandboxes' homes, which a backup leaves out."""
+"""The package caches in agents' homes, which a backup leaves out."""
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
-
-from corral.local.backups.layout import list_homes
 
 # Only what its tool downloads or builds again. `.cache` also has logins, such as Hugging Face's,
 # and `.m2/repository` may have the only copy of a library that was installed by hand.
@@ -35,10 +34,10 @@ PACKAGE_CACHES: Final = (
 )
 
 
-def find_caches(directory: Path) -> dict[Path, str]:
-    """Return each cache in a deployment, with its name below its home."""
+def find_caches(homes: Iterable[Path]) -> dict[Path, str]:
+    """Return each cache, with its name below its home."""
     caches = {}
-    for home in list_homes(directory):
+    for home in homes:
         for name in PACKAGE_CACHES:
             path = home / name
             if os.path.isdir(path) and not os.path.islink(path):  # noqa: PTH112, PTH114  never raise
