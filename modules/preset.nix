@@ -11,8 +11,7 @@ let
     cfg = services.cowboy;
   };
 
-  # The bridge's client name at the gateway.
-  client = "bridge";
+  client = derived.bridgeClient;
   urlOf = agent: "unix:${gateway.socket}:/a2a/${agent}/";
 
   # A remote agent with the same name must not get this gateway's token.

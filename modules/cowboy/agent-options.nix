@@ -79,6 +79,38 @@ in
       };
       description = "Limits over all sources of the agent together.";
     };
+    isolate = mkOption {
+      type = types.bool;
+      default = false;
+      example = true;
+      description = ''
+        Whether to give each person, group room and webhook a sandbox with its own home. Sandboxes
+        do not reach `namespace.egress`; use `hostServices`.
+      '';
+    };
+    owner = mkOption {
+      type = types.nullOr (types.strMatching "@[^:* ]+:[^* ]+");
+      default = null;
+      example = "@alice:example.org";
+      description = ''
+        With `isolate`, the person whose direct chats work in the runner's `working_directory`.
+        The first owner stays.
+      '';
+    };
+    sandbox = {
+      readable = mkOption {
+        type = types.listOf (types.strMatching "/.*");
+        default = [ ];
+        example = [ "/srv/handbook" ];
+        description = "With `isolate`, further paths that every sandbox can read.";
+      };
+      writable = mkOption {
+        type = types.listOf (types.strMatching "/.*");
+        default = [ ];
+        example = [ "/srv/exchange" ];
+        description = "With `isolate`, further paths that every sandbox can write.";
+      };
+    };
     resources = {
       memoryMax = mkOption {
         type = types.nullOr (types.strMatching "[1-9][0-9]*([.][0-9]+)?[MGT]|([1-9][0-9]?|100)%");

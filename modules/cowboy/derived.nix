@@ -22,6 +22,19 @@ let
 
   projectsOf = options: if options.projects or null == null then { } else options.projects;
 
+  # The runner takes a project's `tokenFile` as the value of this variable.
+  tokenVariable =
+    name: project:
+    if project.token_env != null then
+      project.token_env
+    else
+      "FORGE_TOKEN_${lib.toUpper (lib.replaceStrings [ "-" ] [ "_" ] name)}";
+
+  projectSettings =
+    name: project:
+    withoutUnset (removeAttrs project [ "tokenFile" ])
+    // lib.optionalAttrs (project.tokenFile != null) { token_env = tokenVariable name project; };
+
   # A placeholder, so that assertions.nix can report the missing runner.
   noRunner = {
     kind = "echo";
@@ -34,6 +47,9 @@ let
     withoutUnset (builtins.intersectAttrs schemas.runners.${options.kind} options)
     // {
       inherit (options) kind;
+    }
+    // lib.optionalAttrs (options.kind == "acp" && options.projects != null) {
+      projects = lib.mapAttrs projectSettings options.projects;
     }
     // lib.optionalAttrs (options.kind == "tamq") {
       socket = "${cfg.tamqDirectory}/${agent.user}/tamq.sock";
@@ -94,6 +110,9 @@ rec {
     secrets = "cowboy-secrets.service";
     redis = "redis-cowboy.service";
   };
+
+  # The bridge's client name at the gateway.
+  bridgeClient = "bridge";
 
   namespacePath = "/run/netns/${cfg.namespace.name}";
   aclFile = "${paths.runtime}/redis.acl";
@@ -188,6 +207,46 @@ rec {
     lib.concatMap (source: lib.attrValues (projectsOf (runnerOf agent source))) (
       lib.attrValues agent.sources
     );
+
+  # The token files of those projects.
+  tokens =
+    agent:
+    let
+      place = source: if source.runner == null then "runner" else "sources.${source.name}.runner";
+      ofSource =
+        source:
+        lib.mapAttrsToList (name: project: {
+          inherit project;
+          option = "${place source}.projects.${name}.tokenFile";
+          file = project.tokenFile;
+          credential = "forge-token-${name}";
+          variable = tokenVariable name project;
+        }) (projectsOf (runnerOf agent source));
+    in
+    lib.unique (
+      lib.filter (token: token.file != null) (lib.concatMap ofSource (lib.attrValues agent.sources))
+    );
+
+  # The files that the agent's runner loads: its credentials by name, and all of them.
+  runnerCredentials =
+    agent:
+    lib.listToAttrs (map (token: lib.nameValuePair token.credential token.file) (tokens agent))
+    // agent.credentials;
+  runnerSecrets = agent: agent.environmentFiles ++ lib.attrValues (runnerCredentials agent);
+
+  # Whether an option gives this file to the runs of any agent.
+  isGivenToRuns =
+    file:
+    let
+      normalise = path: toString (/. + builtins.unsafeDiscardStringContext path);
+      filesOf =
+        agent:
+        agent.environmentFiles
+        ++ lib.attrValues agent.credentials
+        ++ agent.sandbox.readable
+        ++ agent.sandbox.writable;
+    in
+    lib.elem (normalise file) (map normalise (lib.concatMap filesOf (lib.attrValues agents)));
 
   # Whether the agent's runner clones a project.
   clones = agent: lib.any (project: project.checkout != "shared") (projects agent);

@@ -18,7 +18,7 @@ let
     export PATH=${lib.makeBinPath programs}
     NAMESPACE_UNIT=${derived.units.namespace}
     ${builtins.readFile ./drain.sh}'';
-  hasSecrets = agent: agent.environmentFiles != [ ] || agent.credentials != { };
+  hasSecrets = agent: derived.runnerSecrets agent != [ ];
 in
 {
   config = lib.mkIf (cfg.enable && cfg.drainOnSwitch) {

@@ -40,4 +40,14 @@
       "seccomp"
     ];
   };
+
+  # What bubblewrap needs in the runner of an agent with `isolate`.
+  bwrap = {
+    # Each covers a part of /proc, and the kernel then refuses to mount a new one.
+    ProtectHostname = false;
+    ProtectKernelLogs = false;
+    ProtectKernelTunables = false;
+    # It blocks openat2, which some builds of bubblewrap 0.12 require.
+    RestrictSUIDSGID = false;
+  };
 }

@@ -86,9 +86,13 @@ let
         };
         projects = {
           example.shop.path = "/srv/shop";
+          of = lib.recursiveUpdate runnerSettings.projects.of {
+            settings.tokenFile.nixType = optionTypes.secretPath;
+          };
           note = ''
             The agent's user must be able to read each path, and to write a shared one. A clone adds
-            git to its `path`.
+            git to its `path`. With `isolate`, the key `tokenFile` names a file with the forge's
+            token, which runs never see. Add the forge's hosts to `egress.allowedHosts`.
           '';
         };
         transcriber = {

@@ -160,6 +160,9 @@ let
 
   runner =
     agent: options:
+    let
+      isolation = " --isolation=/etc/cowboy/${agent}/isolation.json";
+    in
     {
       ${derived.serviceName (names.runnerUnit agent)} = lib.mkMerge [
         common
@@ -171,7 +174,7 @@ let
             options.path
             ++ [ pkgs.bash ]
             ++ lib.optional (derived.clones options) pkgs.git
-            ++ lib.optional (derived.posts options) cfg.package;
+            ++ lib.optional (derived.posts options || options.isolate) cfg.package;
           restartTriggers = [ (runnerTrigger agent options) ];
           environment = {
             COWBOY_CONFIG = "/etc/cowboy/${agent}/settings.json";
@@ -181,11 +184,13 @@ let
               options.settings.channels_dir or "${derived.agentHome agent}/channels";
             COWBOY_DAEMON_USER = names.daemonUser agent;
           };
-          serviceConfig = hardening.runner // {
-            ExecStart = "${cowboy} runner ${agent}";
+          serviceConfig = hardening.runner // lib.optionalAttrs options.isolate hardening.bwrap // {
+            ExecStart = "${cowboy} runner ${agent}" + lib.optionalString options.isolate isolation;
             User = options.user;
             EnvironmentFile = options.environmentFiles;
-            LoadCredential = lib.mapAttrsToList (name: file: "${name}:${file}") options.credentials;
+            LoadCredential = lib.mapAttrsToList (name: file: "${name}:${file}") (
+              derived.runnerCredentials options
+            );
             StateDirectory = "cowboy-agents/${agent}";
             StateDirectoryMode = "0700";
             TemporaryFileSystem = [
@@ -252,8 +257,7 @@ in
     services.corral.watchedSecrets = each (
       agent: options: {
         ${derived.serviceName (names.daemonUnit agent)} = redisClient.files;
-        ${derived.serviceName (names.runnerUnit agent)} =
-          options.environmentFiles ++ lib.attrValues options.credentials;
+        ${derived.serviceName (names.runnerUnit agent)} = derived.runnerSecrets options;
       }
     );
     environment.etc = each etc;

@@ -25,15 +25,12 @@ let
     ) (lib.filter (name: !cfg.hostServices ? ${name}) agent.hostServices)
   ) (lib.attrValues cowboy.agents);
 
-  givenToRuns = lib.concatMap (agent: agent.environmentFiles ++ lib.attrValues agent.credentials) (
-    lib.attrValues cowboy.agents
-  );
   apis = lib.concatMap (
     { api, option, ... }:
     lib.optional (api.url == null) "${option}.url: is required; ${api.name} is not a known provider"
-    ++ lib.optional (lib.elem api.keyFile givenToRuns) (
+    ++ lib.optional (cowboy.isGivenToRuns api.keyFile) (
       "${option}.keyFile: runs could read this key; "
-      + "remove the file from the agents' credentials and environmentFiles"
+      + "remove the file from the agents' credentials, environmentFiles and sandbox paths"
     )
   ) derived.apis;
 

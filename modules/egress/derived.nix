@@ -3,6 +3,9 @@
 { lib, cfg }:
 let
   inherit (import ../cowboy/derived.nix { inherit lib cfg; }) agents;
+
+  # The runner's own proxy keeps an askable host closed until a chat allows it.
+  hostsOf = options: options.egress.allowedHosts ++ options.egress.askableHosts;
 in
 rec {
   # Not 127.0.0.1, so that the proxies' ports stay free for the host's own services.
@@ -10,13 +13,14 @@ rec {
 
   proxies = lib.mapAttrsToList (agent: options: rec {
     inherit agent;
-    inherit (options.egress) allowedHosts port;
+    inherit (options.egress) port;
+    allowedHosts = hostsOf options;
     id = "egress-${agent}";
     unit = "corral-${id}";
     option = "services.cowboy.agents.${agent}.egress";
     users = [ options.user ];
     target = "${proxyAddress}:${toString port}";
-  }) (lib.filterAttrs (_: options: options.egress.allowedHosts != [ ]) agents);
+  }) (lib.filterAttrs (_: options: hostsOf options != [ ]) agents);
 
   apis = lib.concatMap (
     agent:

@@ -91,20 +91,31 @@ let
     { name, config, ... }:
     {
       options = {
-        egress.allowedHosts = mkOption {
-          type = types.listOf optionTypes.hostPattern;
-          default = [ ];
-          example = [
-            "github.com"
-            "*.githubusercontent.com"
-            "git.example.org:8443"
-          ];
-          description = ''
-            Host names that runs may reach through `HTTPS_PROXY`, on port 443 unless another is
-            given. `*.` matches subdomains at any depth. `corral doctor` lists denied requests.
-          '';
+        egress = {
+          allowedHosts = mkOption {
+            type = types.listOf optionTypes.hostPattern;
+            default = [ ];
+            example = [
+              "github.com"
+              "*.githubusercontent.com"
+              "git.example.org:8443"
+            ];
+            description = ''
+              Host names that runs may reach through `HTTPS_PROXY`, on port 443 unless another is
+              given. `*.` matches subdomains at any depth. `corral doctor` lists denied requests.
+            '';
+          };
+          askableHosts = mkOption {
+            type = types.listOf optionTypes.hostPattern;
+            default = [ ];
+            example = [ "*.readthedocs.io" ];
+            description = ''
+              With `isolate`, the host names that a person can allow for one conversation. Whoever
+              controls such a name's DNS can lead it to a private address, including this host's.
+            '';
+          };
+          port = port name;
         };
-        egress.port = port name;
         hostServices = mkOption {
           type = types.listOf types.str;
           default = [ ];

@@ -6,7 +6,7 @@ import pytest
 
 from tests.nix import hosts, nix
 
-NAMES = ("nixos-host", "add-agent", "bridge", "tamq-sessions")
+NAMES = ("nixos-host", "add-agent", "nixos-isolation", "bridge", "tamq-sessions")
 PAGES = ["README.md", *(f"docs/how-to/{name}.md" for name in NAMES)]
 SYNAPSE = """{ services.matrix-synapse = {
   enable = true; settings = { server_name = "example.org"; database.name = "sqlite3"; };
@@ -14,6 +14,7 @@ SYNAPSE = """{ services.matrix-synapse = {
 PRESET = "{ services.corral.enable = true; }"
 # The host that a page's fragments extend.
 CONTEXT = {
+    "docs/how-to/nixos-isolation.md": f"{PRESET} {SYNAPSE}",
     "docs/how-to/add-agent.md": f"{PRESET} {SYNAPSE}",
     "docs/how-to/tamq-sessions.md": f"{PRESET} {SYNAPSE}",
     "docs/how-to/bridge.md": SYNAPSE,

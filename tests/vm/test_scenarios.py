@@ -19,8 +19,8 @@ from tests.vm.conftest import SECONDS
 SIDE_BY_SIDE = 2
 # Longest first, so that none is left alone at the end.
 IN_MACHINES = (
-    *("chain_clock", "power", "first_boot", "network", "operator", "denials", "full_disk"),
-    "limits",
+    *("isolation", "chain_clock", "power", "first_boot", "network", "operator", "denials"),
+    *("full_disk", "limits"),
 )
 NAMES = [*IN_MACHINES, *(name for name in scenario.names() if name not in IN_MACHINES)]
 

@@ -18,6 +18,8 @@
 
   services.cowboy.agents.claude = {
     runner.preset = "claude";
+    # Each person, group room and webhook gets a sandbox with its own home.
+    isolate = true;
     path = [
       pkgs.claude-agent-acp
       pkgs.git

@@ -10,6 +10,7 @@ import base64
 import json
 import os
 import re
+import ssl
 import subprocess
 import threading
 from collections.abc import Callable
@@ -130,7 +131,7 @@ class ForgeMock:
     unauthorized: Response
     forbidden: Response
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, port: int = 0) -> None:
         self.folder = folder
         self.bare = folder / f"{self.repository}.git"
         self.requests: list[Request] = []
@@ -145,7 +146,7 @@ class ForgeMock:
         self.git("config", "receive.advertisePushOptions", "true")
         first = self.git("commit-tree", self.git("mktree"), "-m", "Start")
         self.git("update-ref", "refs/heads/main", first)
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
+        self._server = ThreadingHTTPServer(("127.0.0.1", port), _Handler)
         self._server.forge = self
         self.url = f"http://127.0.0.1:{self._server.server_port}"
         self.clone_url = f"{self.url}/{self.repository}.git"
@@ -157,6 +158,12 @@ class ForgeMock:
     def __exit__(self, *_: object) -> None:
         self._server.shutdown()
         self._server.server_close()
+
+    def enable_tls(self, context: ssl.SSLContext, name: str) -> None:
+        """Serve HTTPS under this host name. Call it before entering."""
+        self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
+        self.url = f"https://{name}:{self._server.server_port}"
+        self.clone_url = f"{self.url}/{self.repository}.git"
 
     def git(self, *arguments: str) -> str:
         command = ["git", "-C", str(self.bare), *arguments]

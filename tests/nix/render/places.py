@@ -19,6 +19,7 @@ _SBIN = frozenset(
 _PROGRAMS = {
     "acl": "getfacl setfacl",
     "bash": "bash sh",
+    "bubblewrap": "bwrap",
     "caddy": "caddy",
     "coreutils": (
         "[ arch b2sum base32 base64 basename basenc cat chgrp chmod chown cksum comm cp csplit cut"

@@ -1,0 +1,72 @@
+# Assertions on `isolate` and projects' tokens. Each message starts with the option to change.
+{ config, lib, ... }:
+let
+  cfg = config.services.cowboy;
+  derived = import ./derived.nix { inherit lib cfg; };
+
+  withoutIsolation =
+    options:
+    let
+      inProject = key: lib.any (project: project.${key} != null) (derived.projects options);
+      isSet = {
+        "egress.askableHosts" = options.egress.askableHosts != [ ];
+        owner = options.owner != null;
+        "sandbox.readable" = options.sandbox.readable != [ ];
+        "sandbox.writable" = options.sandbox.writable != [ ];
+      };
+    in
+    map (name: "${name}: needs isolate = true") (lib.attrNames (lib.filterAttrs (_: lib.id) isSet))
+    ++ map (key: "isolate: must be true for a project's ${key}") (
+      lib.filter inProject [
+        "tokenFile"
+        "token_env"
+      ]
+    );
+
+  hasNamespaces = config.security.allowUserNamespaces or true;
+  hasBridge = (config.services.a2a-gateway.clients or { }) ? ${derived.bridgeClient};
+  withIsolation =
+    options:
+    lib.optional (derived.wakes options) "isolate: cannot confine the live session of kind \"tamq\""
+    ++ lib.optional (!hasNamespaces) "isolate: needs security.allowUserNamespaces = true"
+    ++ lib.optional (options.owner != null && !hasBridge) (
+      "owner: must write through services.a2a-gateway.clients.${derived.bridgeClient}, "
+      + "which is not set"
+    );
+
+  ofToken =
+    options: token:
+    let
+      conflicts = other: other.variable == token.variable && other.file != token.file;
+    in
+    map (text: "${token.option}: ${text}") (
+      lib.optional (derived.isGivenToRuns token.file) (
+        "runs could read this token; "
+        + "remove the file from the agents' credentials, environmentFiles and sandbox paths"
+      )
+      ++ lib.optional (token.project.checkout == "shared") "needs checkout = \"clone\""
+      ++ lib.optional (
+        options.credentials ? ${token.credential}
+      ) "needs the credential name ${token.credential}; rename that entry of credentials"
+      ++ lib.optional (lib.any conflicts (
+        derived.tokens options
+      )) "a different project has the same name or token_env; rename one"
+    );
+
+  ofAgent =
+    options:
+    map
+      (text: {
+        assertion = false;
+        message = "services.cowboy.agents.${options.name}.${text}";
+      })
+      (
+        if options.isolate then
+          withIsolation options ++ lib.concatMap (ofToken options) (derived.tokens options)
+        else
+          withoutIsolation options
+      );
+in
+{
+  config.assertions = lib.mkIf cfg.enable (lib.concatMap ofAgent (lib.attrValues derived.agents));
+}
