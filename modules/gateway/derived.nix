@@ -46,6 +46,7 @@ rec {
   timeout = name: agent: cowboy.timeout name agent.name agent.source;
   sourceOf = agent: cowboy.topology.agents.${agent.name}.sources.${agent.source} or { };
   isAcp = agent: ((sourceOf agent).runner.kind or null) == "acp";
+  sharesFiles = agent: isAcp agent && !(cowboy.agents.${agent.name}.isolate or false);
   hasScheduleTool = agent: (sourceOf agent).schedule_tool or false && isAcp agent;
 
   isChat =
@@ -89,7 +90,7 @@ rec {
       approval_timeout_s = timeout "approval_timeout_s" options;
       prompt_max_bytes = cowboy.contentLimit options.name options.source;
       schedule_tool = if hasScheduleTool options then true else null;
-      shared_files = if isAcp options then true else null;
+      shared_files = if sharesFiles options then true else null;
       kind = kindOf options;
       missing_commands = if isAcp options then missingCommands options else null;
     };

@@ -42,7 +42,7 @@ SMITH_IS_IDLE = (
 READ_SETTINGS = "cat /etc/a2a-bridge/settings.json"
 
 
-def render_release(release, folder):
+def render_release(release, folder, file=None):
     """The host by the release's modules. The stubs of NixOS and its servers are today's."""
     extract_release(release, folder, "modules", "python", "services")
     for part in ("tests/nix", "tests/vm", Path(unpushed_work.AGENT).parent):
@@ -51,7 +51,7 @@ def render_release(release, folder):
     # The stub hashes no sources, so the latest release would get the store path of today's code.
     stub = folder / "tests/nix/shim/pkgs/python.nix"
     stub.write_text(stub.read_text().replace("needs = map", 'needs = [ "release" ] ++ map'))
-    host = render(folder / HOSTS[release].relative_to(ROOT), root=folder)
+    host = render(folder / (file or HOSTS[release]).relative_to(ROOT), root=folder)
     install_release(host, folder / "python")
     return host
 
@@ -75,8 +75,10 @@ def install_release(host, source):
 
 
 class Guest:
-    def __init__(self, machine):
+    def __init__(self, machine, person="alice"):
         self.machine = machine
+        self.person = person
+        self.phone = "phone" if person == "alice" else f"phone-{person}"
 
     def run(self, command):
         status, output = self.machine.debug(f"({command}) 2>&1", WAIT_S)
@@ -84,9 +86,10 @@ class Guest:
         return output
 
     def start_phone(self, domain="localhost"):
-        client = f"corral-vm phone @alice:{domain} alice-password /run/phone.socket"
-        self.run(f"systemd-run --unit=phone --setenv=SSL_CERT_FILE={CERTIFICATE} {client}")
-        self.machine.wait_for_file("/run/phone.socket")
+        socket = f"/run/{self.phone}.socket"
+        client = f"corral-vm phone @{self.person}:{domain} {self.person}-password {socket}"
+        self.run(f"systemd-run --unit={self.phone} --setenv=SSL_CERT_FILE={CERTIFICATE} {client}")
+        self.machine.wait_for_file(socket)
 
     def start_working(self, release, *, has_projects):
         self.machine.wait_for_unit("corral-users.service")
@@ -99,7 +102,7 @@ class Guest:
             assert "left" in self.ask_smith(unpushed_work.LEAVE)
 
     def use_phone(self, line):
-        output = self.run(f"echo {shlex.quote(line)} | nc -U /run/phone.socket")
+        output = self.run(f"echo {shlex.quote(line)} | nc -U /run/{self.phone}.socket")
         assert output, self.run("journalctl -n 150")
         return json.loads(output)
 
@@ -264,3 +267,49 @@ def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
             posts = guest.ask_smith(unpushed_work.SHOW)
             assert posts.count(unpushed_work.SHOWN) == 2
             assert posts.count(timed_retry.REPLY) == 1
+
+
+def check_rehearsal(guest):
+    """It has the unit's user and filter, and its arguments arrive unchanged."""
+    script = 'echo $(id -un) $(grep Seccomp: /proc/self/status) "$0"; curl -s https://docs.test'
+    command = f"corral sandbox --agent smith --project shop -- sh -c '{script}' '%n$HOME'"
+    report = guest.run(f"{command}; test $? = 1")
+    assert "smith Seccomp: 2 %n$HOME" in report, report
+    assert 'Add "docs.test" to services.cowboy.agents.smith.egress.allowedHosts' in report, report
+    assert "passed  git identity\npassed  commit" in report, report
+
+
+@pytest.mark.timeout(3600)
+def test_a_host_turns_isolate_on_and_keeps_its_conversations(tmp_path, session_seed):
+    contained = "CORRAL_VM_ACCEL" not in os.environ
+    if contained and (why := container.missing()):
+        pytest.skip(why)
+    host = render_release("0.8", tmp_path, HERE / "upgraded-people.nix")
+    host.specialisations["current"] = render(HERE / "upgraded-isolated.nix")
+    scenario = Scenario("upgrade", NONE_YET, {"machine": host}, contained=contained)
+    doctor = f"SSL_CERT_FILE={CERTIFICATE} corral doctor --timeout 200"
+    with prepared(scenario, session_seed) as run:
+        alice, bob = (Guest(run.names()["machine"], name) for name in ("alice", "bob"))
+        alice.start_working("0.8", has_projects=True)
+        bob.start_phone()
+        for guest in (alice, bob):
+            guest.ask_smith(f"sh echo word-of-{guest.person} | tee -a ~/shared >own; echo kept")
+        assert "trust each other" in alice.run(doctor)
+
+        alice.upgrade(keeps_settings=True)
+        search = "sh echo $(cat own) $(grep -rhos 'word-of-[a-z]\\+' /var/lib | sort -u) only"
+        for guest in (alice, bob):
+            word = f"word-of-{guest.person}"
+            assert f"echo {word} | tee" in guest.ask_smith("show history")
+            assert f"{word} {word} only" in guest.ask_smith(search)
+        assert unpushed_work.SHOWN in alice.ask_smith(unpushed_work.SHOW)
+        assert "1 unpushed commit" in alice.run("corral clones")
+        assert alice.run("cat ~smith/shared").split() == ["word-of-alice", "word-of-bob"]
+
+        check_rehearsal(alice)
+        findings = alice.run(doctor)
+        assert "trust each other" not in findings, findings
+        assert "docs.test (1)" in findings, findings
+
+        alice.roll_back("0.8", waiting_retries=0)
+        assert alice.ask_smith(unpushed_work.SHOW).count(unpushed_work.SHOWN) == 2

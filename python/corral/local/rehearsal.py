@@ -1,26 +1,23 @@
 """`corral sandbox --project`: rehearse with a deployment's saved settings, and name each fix."""
 
-import asyncio
 import contextlib
 import io
 import json
 import shlex
-import signal
-import sys
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from corral.core.errors import UsageError
 from corral.core.http import proxies
-from corral.core.text import printable
 from corral.cowboy.config import SourcesFile, load_sources, parse_sources
 from corral.cowboy.runner_plans import build_plans
 from corral.local import hints, service, unit_file, up_options
 from corral.local.config.file import Configuration
-from corral.local.desk.screen_filter import ScreenFilter
 from corral.local.host_offers import offer_hosts
+from corral.local.rehearsal_runs import find_source, print_remark, print_results, run_rehearsal
 from corral.local.servers import config_files
 from corral.local.stack import topology
 from corral.local.stack.agent_host import AGENT_NAME
@@ -28,9 +25,8 @@ from corral.local.stack.own_agent import OwnAgent
 from corral.runner.environment import Inheritance
 from corral.runner.network.hosts import Host
 from corral.runner.protocol.names import CLONES_FOLDER
-from corral.runner.protocol.plan import AcpPlan
-from corral.runner.rehearsal.checks import Report, run_checks
-from corral.runner.rehearsal.results import Need, Remedy
+from corral.runner.rehearsal.checks import Report
+from corral.runner.rehearsal.results import Remedy
 from corral.runner.rehearsal.stage import Setup
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.vendors.providers import find_key_provider
@@ -50,11 +46,7 @@ def rehearse_project(
     while True:
         configuration = read_configuration(directory)
         setup = _build_setup(configuration, stored, project, command)
-        _note(f"rehearsing {project} in a throwaway clone")
-        try:
-            report = asyncio.run(_run_until_signal(setup))
-        except asyncio.CancelledError:
-            raise KeyboardInterrupt from None
+        report = run_rehearsal(setup)
         new = [host for host in dict.fromkeys(report.refused) if host not in offered]
         offered.update(new)
         network = setup.sandbox.network
@@ -93,17 +85,11 @@ def _build_setup(
         agent.check_token(project)
     inherited = _read_variables(agent, stored)
     plans = build_plans(sources, inherited.variables, clones=clones, forges=inherited.forges)
-    plan = plans.get(topology.CHAT_SOURCE)
-    if not isinstance(plan, AcpPlan) or project not in plan.projects:
-        names = ", ".join(agent.runner.get("projects", ())) or "none"
-        hint = f"its projects in {configuration.file.path}: {names}"
-        raise UsageError(f"{name} has no project {project!r}", hint=hint)
-    if plan.projects[project]["checkout"] == "shared":
-        hint = f"run this in {plan.projects[project]['path']}, without --project"
-        raise UsageError(f"{project} is shared, so it has no clones to rehearse in", hint=hint)
+    chat = {key: plan for key, plan in plans.items() if key == topology.CHAT_SOURCE}
+    source, plan = find_source(name, chat, project, configuration.file.path)
     return Setup(
         agent=name,
-        source=topology.CHAT_SOURCE,
+        source=source,
         plan=plan,
         sandbox=sandbox,
         channels=side / "state" / name / "channels",
@@ -116,7 +102,7 @@ def _build_setup(
 def _read_sources(name: str, agent: OwnAgent, side: Path) -> SourcesFile:
     path = side / "config" / name / "sources.json"
     if config_files.edited(path):
-        _note(f"your edited {path} has the project's settings")
+        print_remark(f"your edited {path} has the project's settings")
         return load_sources(path, agent=name)
     sources = topology.render({name: topology.OWN_SOURCES})["agents"][name]["sources_json"]
     agent.configure(sources)
@@ -130,7 +116,7 @@ def _read_variables(agent: OwnAgent, stored: SandboxPlan) -> Inheritance:
         given["PATH"] = path
     for name in agent.env:
         if name not in given and not find_key_provider(name):
-            _note(f"warning: the agent gets {name}, which this shell lacks")
+            print_remark(f"warning: the agent gets {name}, which this shell lacks")
     inheritance = Inheritance(
         given=given,
         env_files=[Path(file) for file in agent.env_files],
@@ -141,55 +127,18 @@ def _read_variables(agent: OwnAgent, stored: SandboxPlan) -> Inheritance:
     return inheritance
 
 
-async def _run_until_signal(setup: Setup) -> Report:
-    screen = ScreenFilter()
-
-    def show(data: bytes) -> None:
-        with contextlib.suppress(OSError):
-            sys.stderr.buffer.write(screen.feed(data))
-            sys.stderr.buffer.flush()
-
-    def cancel() -> None:
-        if not task.cancelling():  # a second Ctrl-C must not interrupt the removal
-            task.cancel()
-
-    task = asyncio.create_task(run_checks(setup, show))
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) != signal.SIG_IGN or number != signal.SIGHUP:  # as by nohup
-            asyncio.get_running_loop().add_signal_handler(number, cancel)
-    return await task
-
-
 def _print_report(report: Report, configuration: Configuration, setup: Setup) -> int:
     """Return the exit status."""
-    lines = [""]
-    shown: set[Need] = set()
-    for result in report.results:
-        lines.append(f"{'passed' if result.has_passed else 'FAILED'}  {result.check}")
-        for need in dict.fromkeys(result.needs):
-            lines.append(f"        {need.text}")
-            if need.remedy and need not in shown:
-                shown.add(need)
-                lines.append(
-                    f"          {_word_remedy(need.remedy, need.value, configuration, setup)}"
-                )
-        if not (result.needs or result.has_passed):
-            lines.append("        Its output is above.")
-    lines.append("")
-    has_passed = all(result.has_passed for result in report.results)
-    if not has_passed:
-        path = configuration.file.path
-        lines.append(f"Fix these and repeat. Settings go under [agents.{setup.agent}] in {path}.")
-    elif configuration.directory == unit_file.find_service():
-        lines.append(
-            f"All passed. To apply new settings or hosts, run: {hints.program()} service restart"
-        )
-    else:
-        lines.append(
-            "All passed. Changed settings and new hosts apply from the agent's next start."
-        )
-    print("\n".join(map(printable, lines)))
-    return 0 if has_passed else 1
+    path = configuration.file.path
+    applying = "Changed settings and new hosts apply from the agent's next start."
+    if configuration.directory == unit_file.find_service():
+        applying = f"To apply new settings or hosts, run: {hints.program()} service restart"
+    return print_results(
+        report.results,
+        partial(_word_remedy, configuration=configuration, setup=setup),
+        failure=f"Fix these and repeat. Settings go under [agents.{setup.agent}] in {path}.",
+        success=f"All passed. {applying}",
+    )
 
 
 def _word_remedy(remedy: Remedy, value: str, configuration: Configuration, setup: Setup) -> str:
@@ -221,7 +170,3 @@ def _word_remedy(remedy: Remedy, value: str, configuration: Configuration, setup
     if remedy is Remedy.SCRIPT:
         return f"Add to {project}: environment_script = {text}"
     return f"If the agent may read it, add to {project}: copy_ignored = [{text}]"
-
-
-def _note(text: str) -> None:
-    print(f"sandbox: {printable(text)}", file=sys.stderr, flush=True)

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
+from corral import programs
 from corral.core import files
 from corral.core.errors import CorralError, UsageError
 from corral.core.http import proxies
@@ -158,7 +159,14 @@ def main(argv: Sequence[str]) -> int:
     except SystemExit as error:
         return 64 if error.code else 0
     try:
-        directory = find_deployment(given.dir)
+        try:
+            directory = find_deployment(given.dir)
+        except UsageError:
+            if given.dir or not (config := programs.of_host().get("COWBOY_CONFIG_DIR")):
+                raise
+            from corral.local.host_rehearsal import rehearse_in_unit
+
+            return rehearse_in_unit(Path(config), given.agent, given.project, given.command)
         if given.project or not sandboxes.list_stored(directory):
             _prepare_if_new(directory)
         plan = read_plan(directory, given.agent)

@@ -1,20 +1,28 @@
 """Doctor checks of the agents' network access on NixOS: denials, host services and API keys."""
 
 import json
+import os
 import pwd
 import re
 import socket
 import stat
 import subprocess
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from corral.core.errors import CorralError
 from corral.overview.lines import Line
+from corral.runner.network import refusals
+from corral.runner.network.hosts import parse_entries
+from corral.runner.network.plan import REFUSALS_SUFFIX
+from corral.runner.planning.host_facts import list_isolated, read_facts
 
 CONFIG: Final = Path("/etc/cowboy")
 CONNECT_TIMEOUT_S: Final = 2.0
+DAY_S: Final = 86_400
 DENIALS_SHOWN_MAX: Final = 5
 # Agents choose the URL, so only its host and port are shown.
 _DENIAL: Final = re.compile(
@@ -25,10 +33,6 @@ _JOURNAL: Final = ("journalctl", "--since=-24h", "--lines=10000", "--output=cat"
 
 def check_egress(variables: Mapping[str, str], within_s: float) -> list[Line]:
     """Run the checks for the allowances in modules/egress/inventory.nix. Blocks."""
-    inventory = CONFIG / "allowances.json"
-    if not inventory.exists():
-        return []
-    allowances = json.loads(inventory.read_text(encoding="utf-8"))
 
     def output(*argv: str) -> str | None:
         try:
@@ -39,12 +43,21 @@ def check_egress(variables: Mapping[str, str], within_s: float) -> list[Line]:
             return None
 
     lines = []
-    for agent in sorted(file.parent.name for file in CONFIG.glob("*/egress.filter")):
-        log = output(*_JOURNAL, f"--unit=corral-egress-{agent}")
+    proxied = {file.parent.name for file in CONFIG.glob("*/egress.filter")}
+    isolated = list_isolated(CONFIG)
+    for agent in sorted({*proxied, *isolated}):
+        log = output(*_JOURNAL, f"--unit=corral-egress-{agent}") if agent in proxied else ""
+        refused = _read_refusals(agent, isolated[agent]) if agent in isolated else []
         if log is None:
             lines.append(_unchecked_line(f"egress {agent}", "journal"))
+        elif refused is None:
+            lines.append(_unchecked_line(f"egress {agent}", "sandbox's list of refusals"))
         else:
-            lines.append(summarise_denials(agent, log))
+            lines.append(summarise_denials(agent, log, refused))
+    inventory = CONFIG / "allowances.json"
+    if not inventory.exists():
+        return lines
+    allowances = json.loads(inventory.read_text(encoding="utf-8"))
     listing = output(*allowances["list_denied"])
     if listing is None:
         lines.append(_unchecked_line("firewall", "namespace's firewall"))
@@ -63,9 +76,26 @@ def check_allowances() -> list[Line]:
     return [*lines, *exposed_keys(allowances["key_files"])]
 
 
-def summarise_denials(agent: str, log: str) -> Line:
-    """Summarise the denied requests in the log of an agent's egress proxy."""
-    counts = Counter("".join(match) for match in _DENIAL.findall(log))
+def _read_refusals(agent: str, file: Path) -> list[str] | None:
+    """Return the hosts that the runner's proxies refused, which the egress proxy never saw."""
+    from corral.runner.sandbox.imports import read_own
+
+    try:
+        facts = read_facts(file)
+    except CorralError:
+        return None
+    if not os.access(facts.state, os.R_OK):
+        return None
+    path = facts.locate_home(agent).with_suffix(REFUSALS_SUFFIX)
+    log = read_own(facts.state, str(path.relative_to(facts.state)))
+    allowed = parse_entries(facts.allowed_hosts)
+    refused = refusals.parse_refusals(log, time.time() - DAY_S)
+    return [refusals.shorten_host(host) for host in refused if host not in allowed]
+
+
+def summarise_denials(agent: str, log: str, refused: Sequence[str] = ()) -> Line:
+    """Summarise the denied requests in the log of an agent's egress proxy, and its sandboxes'."""
+    counts = Counter("".join(match) for match in _DENIAL.findall(log)) + Counter(refused)
     if not counts:
         return Line("host", f"egress {agent}", "ok", "no denied requests in 24 hours")
     top = ", ".join(f"{host} ({count})" for host, count in counts.most_common(DENIALS_SHOWN_MAX))

@@ -65,6 +65,13 @@ class Inheritance:
             return {}
         return self.sandbox.plan.forges or {}
 
+    def find_token_problem(self, project: str) -> str:
+        if (forge := self.forge_plans.get(project)) is None:
+            return ""
+        if forge.problem or self.forges[project]["token"]:
+            return forge.problem
+        return f"{forge.variable} holds no token"
+
     def reload(self) -> None:
         """Raises `CorralError`, and then changes nothing."""
         variables = {**self.given, **read_variables(self.env_files, self.required, self.given)}

@@ -109,9 +109,8 @@ def _check_isolation(plan: ExecPlan | AcpPlan, inheritance: Inheritance) -> Iter
 
 
 def _check_tokens(inheritance: Inheritance) -> Iterator[Finding]:
-    for name, forge in inheritance.forge_plans.items():
-        if forge.problem or not inheritance.forges[name]["token"]:
-            problem = forge.problem or f"{forge.variable} holds no token"
+    for name in inheritance.forge_plans:
+        if problem := inheritance.find_token_problem(name):
             yield _describe_fault(f"token of {name}", problem, "correct that, and restart")
 
 

@@ -26,13 +26,19 @@ def append_refusal(path: Path, host: Host) -> None:
 
 
 def read_refusals(path: Path, since_s: float = 0) -> list[Host]:
+    try:
+        return parse_refusals(path.read_text(encoding="ascii", errors="replace"), since_s)
+    except OSError:
+        return []
+
+
+def parse_refusals(log: str, since_s: float) -> list[Host]:
     refused = []
-    with contextlib.suppress(OSError):
-        for line in path.read_text(encoding="ascii", errors="replace").splitlines():
-            time_s, _, text = line.partition(" ")
-            host = parse_host(text)
-            if host and time_s.isdigit() and int(time_s) >= since_s:
-                refused.append(host)
+    for line in log.splitlines():
+        time_s, _, text = line.partition(" ")
+        host = parse_host(text)
+        if host and time_s.isdecimal() and float(time_s) >= since_s:
+            refused.append(host)
     return refused
 
 

@@ -33,6 +33,11 @@ class HostFacts:
         return self.state / "isolated" / agent
 
 
+def list_isolated(config: Path) -> dict[str, Path]:
+    """Return the file of each isolated agent in cowboy's `config_dir`."""
+    return {file.parent.name: file for file in sorted(config.glob(f"*/{FACTS_FILE}"))}
+
+
 def read_facts(path: Path) -> HostFacts:
     """Raises `CorralError`."""
     from pydantic import TypeAdapter, ValidationError

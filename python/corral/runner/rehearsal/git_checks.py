@@ -34,6 +34,10 @@ file=$(printf %s "$file" | tr -cs 'A-Za-z0-9./_-' '*')  # -I takes a list of pat
 git config lfs.storage "$(mktemp -d)"  # with -c, a remote folder would look there too
 git -c lfs.transfer.maxretries=1 lfs fetch -I "$file" "$remote" "$base"
 """
+# An address in EMAIL, as on a NixOS host, is no guess of git's.
+_HAS_IDENTITY: Final = (
+    'git -c user.useConfigOnly=true ${EMAIL:+-c "user.email=$EMAIL"} var GIT_AUTHOR_IDENT'
+)
 _HAS_LFS_URL: Final = "git config lfs.url || git config -f .lfsconfig lfs.url"
 _IS_WRITABLE: Final = '[ -w "$1/refs" ] || [ -w "$1.git/refs" ] || [ -w "$1/.git/refs" ]'
 _NO_LOGIN: Final = re.compile(
@@ -46,7 +50,7 @@ _UNREACHABLE: Final = re.compile(
 
 
 async def check_identity(stage: Stage) -> Result:
-    if await stage.shell.test("git -c user.useConfigOnly=true var GIT_AUTHOR_IDENT"):
+    if await stage.shell.test(_HAS_IDENTITY):
         return Result("git identity", True)
     # So that the later checks find their own faults.
     await stage.shell.test("git config user.name Corral && git config user.email corral@invalid")

@@ -8,16 +8,20 @@ from corral.runner.forge.api.base import Check, Comment, Forge, Pull, keep_lates
 from corral.runner.forge.api.client import ForgeError
 
 
+def locate_root(url: str) -> str:
+    """Return the API of the server with this web address."""
+    host = urlsplit(url).hostname or ""
+    if host == "github.com" or host.endswith(".ghe.com"):
+        return f"https://api.{host}"
+    return f"{url}/api/v3"
+
+
 class GitHub(Forge):
     scopes = "write access to Contents and Pull requests, and to read Actions and Commit statuses"
     commit_key = "sha"
 
     def locate_api(self) -> str:
-        host = urlsplit(self.route["url"]).hostname or ""
-        root = f"{self.route['url']}/api/v3"
-        if host == "github.com" or host.endswith(".ghe.com"):
-            root = f"https://api.{host}"
-        return f"{root}/repos/{quote(self.route['repository'])}"
+        return f"{locate_root(self.route['url'])}/repos/{quote(self.route['repository'])}"
 
     async def list_pulls(self, branch: str) -> list[Pull]:
         owner = self.route["repository"].partition("/")[0]
