@@ -305,6 +305,7 @@ def test_a_host_turns_isolate_on_and_keeps_its_conversations(tmp_path, session_s
         assert unpushed_work.SHOWN in alice.ask_smith(unpushed_work.SHOW)
         assert "1 unpushed commit" in alice.run("corral clones")
         assert alice.run("cat ~smith/shared").split() == ["word-of-alice", "word-of-bob"]
+        assert "isolated/smith\n" in alice.run("corral say --agent smith 'sh echo $HOME'")
 
         check_rehearsal(alice)
         findings = alice.run(doctor)

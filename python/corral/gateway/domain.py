@@ -25,7 +25,7 @@ from typing import Final
 from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 from corral.core.wire.a2a import NOTHING_RAN
-from corral.core.wire.chats import Chat
+from corral.core.wire.chats import Chat, derive_channel
 from corral.core.wire.waits import STARTED, Stopped, Wait, parse_wait
 
 _SEALED: Final = b"key1"  # starts a keyed fingerprint
@@ -229,7 +229,7 @@ def context_id(client: str, message_id: str) -> str:
 
 def channel(client: str, context_id: str) -> str:
     """Derive the cowboy channel. Clients that choose the same context id get different ones."""
-    return hex_id("corral.gateway.channel/1", client, context_id)
+    return derive_channel(client, context_id)
 
 
 def scope_chat(client: str, chat: Chat) -> Chat:

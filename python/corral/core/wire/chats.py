@@ -52,6 +52,11 @@ class Chat:
         return json.dumps(known, separators=(",", ":")) if known else ""
 
 
+def derive_channel(client: str, context_id: str) -> str:
+    """Return the channel on which cowboy gets a context of one of the gateway's clients."""
+    return hex_id("corral.gateway.channel/1", client, context_id)
+
+
 def digest_user(user_id: str) -> str:
     return hex_id("corral.chat.user/1", user_id.encode(errors="replace"), length=_DIGEST_CHARS)
 

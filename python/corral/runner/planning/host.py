@@ -8,10 +8,11 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from corral.core import files, logs
 from corral.core.errors import ConfigError
+from corral.core.wire.chats import derive_channel
 from corral.runner.environment import Inheritance
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.network.spec import LOOPBACK
@@ -31,6 +32,8 @@ from corral.runner.sandbox.confinement import (
 from corral.runner.sandbox.copies import read_if_possible
 from corral.runner.sandbox.layout import is_within
 from corral.runner.storage.directories import make_private
+
+_SAY_CHANNEL: Final = derive_channel("corral-say", "say")  # of root's `corral say`
 
 _log = logs.get("cowboy.runner")
 
@@ -124,7 +127,7 @@ def _prepare_homes(
         folder=folder,
         owner=stored.owner if stored and stored.owner else facts.owner,
         client=facts.client,
-        agents=facts.agents,
+        owner_channels=(_SAY_CHANNEL,),
         earlier=(plan.user_home,),
         scripts=owners.find_scripts(runners, plan.workplaces[0]),
         post_key=runtime / POST_KEY_FILE,

@@ -18,7 +18,6 @@ class HostFacts:
     state: Path  # the unit's directory
     owner: str = ""
     client: str = ""  # of the gateway, through which the owner writes
-    agents: tuple[str, ...] = ()  # members of rooms who are no people
     allowed_hosts: tuple[str, ...] = ()
     askable_hosts: tuple[str, ...] = ()
     api_ports: tuple[int, ...] = ()
