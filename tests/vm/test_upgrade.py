@@ -289,7 +289,8 @@ def test_a_host_turns_isolate_on_and_keeps_its_conversations(tmp_path, session_s
     scenario = Scenario("upgrade", NONE_YET, {"machine": host}, contained=contained)
     doctor = f"SSL_CERT_FILE={CERTIFICATE} corral doctor --timeout 200"
     with prepared(scenario, session_seed) as run:
-        alice, bob = (Guest(run.names()["machine"], name) for name in ("alice", "bob"))
+        alice = Guest(run.names()["machine"])
+        bob = Guest(alice.machine, "bob")
         alice.start_working("0.8", has_projects=True)
         bob.start_phone()
         for guest in (alice, bob):
