@@ -9,8 +9,9 @@ loads no Redis client.
 
 import os
 import sys
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -37,6 +38,11 @@ from corral.cowboy.cli.post import post
 from corral.cowboy.cli.pr import pr
 from corral.cowboy.cli.reply import reply
 from corral.cowboy.cli.turns import list_requests, turns
+
+if TYPE_CHECKING:
+    from corral.cowboy.settings import CowboySettings
+    from corral.runner.environment import Inheritance
+    from corral.runner.protocol.plan import Plan
 
 BACKUP_TIMEOUT_S: Final = 600.0
 
@@ -159,10 +165,7 @@ def runner(
     from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 
     def read_options() -> service.RunnerOptions:
-        from corral.cowboy.runner_plans import build_plans
-
         settings = settings_of_host()
-        sources = settings.load_sources(agent)
         inheritance = Inheritance(
             given=for_runs(os.environ) if settings.runs_inherit else {},
             env_files=[Path(file) for file in env_file],
@@ -175,13 +178,9 @@ def runner(
             from corral.cowboy.host_isolation import isolate_agent
 
             inheritance = isolate_agent(agent, settings, Path(isolation), inheritance)
-        post_socket = settings.reply_socket(agent).absolute()
-        clones_folder = Path(clones_dir).absolute() if clones_dir else None
         return service.RunnerOptions(
             agent=agent,
-            plans=build_plans(
-                sources, inheritance.variables, post_socket, clones_folder, inheritance.forges
-            ),
+            plans=_plan_sources(agent, settings, inheritance, clones_dir),
             socket=settings.runner_socket(agent),
             runs=settings.runs_path(agent),
             daemon_uid=settings.daemon_uid(),
@@ -193,6 +192,17 @@ def runner(
 
     # Only this step needs pydantic and the models, which would stay in memory.
     return service.main(call_in_child(read_options))
+
+
+def _plan_sources(
+    agent: str, settings: "CowboySettings", inheritance: "Inheritance", clones_dir: str | None
+) -> "Mapping[str, Plan]":
+    from corral.cowboy.runner_plans import build_plans
+
+    sources = settings.load_sources(agent)
+    post_socket = settings.reply_socket(agent).absolute()
+    clones = Path(clones_dir).absolute() if clones_dir else None
+    return build_plans(sources, inheritance.variables, post_socket, clones, inheritance.forges)
 
 
 @cli.command()
