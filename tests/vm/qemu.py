@@ -20,7 +20,7 @@ from tests.vm.network import INTERFACE, Port
 from tests.vm.power import Power
 from tests.vm.shell import MachineError
 
-MEMORY_MIB = 768
+MEMORY_MIB = 1024  # as in NixOS's driver
 CPUS = 1  # two emulated ones wait for each other; two machines side by side use both cores
 START_TIMEOUT_S = 60.0
 END_TIMEOUT_S = 180.0

@@ -33,7 +33,7 @@ class Person:
     def __init__(self, name: str) -> None:
         self.word = f"word-of-{name}"
         self.curl = "curl -fsS"
-        account = {"username": name, "password": "dummy-password", "auth": {"type": "m.login.dummy"}}
+        account = {"username": name, "password": "dummy", "auth": {"type": "m.login.dummy"}}
         token = self.call("POST", "register", account)["access_token"]
         self.curl += f" -H 'Authorization: Bearer {token}'"
         room = self.call("POST", "createRoom", {"invite": [GHOST], "is_direct": True})
@@ -87,7 +87,7 @@ with subtest("everything is up, and the unit's home has a file from before"):
 
 with subtest("each person finds only their own files and prompts"):
     for person, project in ((alice, "!project shop "), (bob, "")):
-        write = f"echo {person.word} | tee ~/note note /tmp/note /dev/shm/note"
+        write = f"echo {person.word} | tee ~/note note $TMPDIR/note /dev/shm/note"
         expect(person.run(write, FIND_WORDS, prefix=project), f"found {person.word} only")
 
 with subtest("a sandbox has its credential, model and service, but no key, token or Redis"):
