@@ -273,7 +273,8 @@ def check_rehearsal(guest):
     """It has the unit's user and filter, and its arguments arrive unchanged."""
     script = 'echo $(id -un) $(grep Seccomp: /proc/self/status) "$0"; curl -s https://docs.test'
     command = f"corral sandbox --agent smith --project shop -- sh -c '{script}' '%n$HOME'"
-    report = guest.run(f"{command}; test $? = 1")
+    report = guest.run(f"{command} || echo status $?")
+    assert report.endswith("status 1\n"), report
     assert "smith Seccomp: 2 %n$HOME" in report, report
     assert 'Add "docs.test" to services.cowboy.agents.smith.egress.allowedHosts' in report, report
     assert "passed  git identity\npassed  commit" in report, report
