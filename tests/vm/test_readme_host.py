@@ -3,6 +3,7 @@
 This is no scenario of `scenarios/`, because it needs the real agents from npm.
 """
 
+import contextlib
 import json
 import shlex
 import shutil
@@ -64,23 +65,33 @@ def install_older_claude(guest):
     guest.run(f"chmod -R a+rX {AGENTS}")
 
 
-@pytest.fixture(scope="module")
-def guest(tmp_path_factory, session_seed):
+@contextlib.contextmanager
+def start_host(folder, seed, *additions, change=""):
+    """Boot the host. The module `change` makes its specialisation `changed`."""
     if why := container.missing():
         pytest.skip(why)
     (snippet,) = read_snippets("README.md")
     (night,) = read_snippets("docs/how-to/nixos-operate.md")
     settings = night.replace(".codex.", ".smith.")
-    folder = tmp_path_factory.mktemp("readme")
     (folder / "readme.nix").write_text(f"{{ imports = [ {module(snippet)} {module(settings)} ]; }}")
-    host = render(folder / "readme.nix", HERE / "readme-additions.nix")
+    modules = [folder / "readme.nix", HERE / "readme-additions.nix", *additions]
+    host = render(*modules)
+    if change:
+        (folder / "change.nix").write_text(change)
+        host.specialisations["changed"] = render(*modules, folder / "change.nix")
     scenario = Scenario("readme", NONE_YET, {"machine": host}, contained=True)
-    with prepared(scenario, session_seed) as run:
+    with prepared(scenario, seed) as run:
         guest = Guest(run.names()["machine"])
         guest.machine.wait_for_unit("corral-users.service")
         install_agents(guest, folder / "agents")
         guest.run(f"echo 127.0.0.1 {DOMAIN} >>/etc/hosts")
         guest.start_phone(DOMAIN)
+        yield guest
+
+
+@pytest.fixture(scope="module")
+def guest(tmp_path_factory, session_seed):
+    with start_host(tmp_path_factory.mktemp("readme"), session_seed) as guest:
         yield guest
 
 

@@ -56,7 +56,7 @@ class Phone(EncryptingPerson):
             await self.sync()
             events = [event for event in await self.history(room_id) if event["sender"] == ghost]
             texts = [shown(event) or event["type"] for event in events if event["content"]]
-            return texts if text in texts else None
+            return texts if any(text in post.split("\n\n") for post in texts) else None
 
         return await wait.until_async(lambda: unless_down(replies()), TIMEOUT_S, text)
 
