@@ -18,6 +18,8 @@ from corral.backup import archive, disk
 from corral.backup.caches import find_caches
 from corral.backup.manifest import Missing, Owner
 from corral.core.errors import StorageError
+from corral.runner.planning.host_facts import HostFacts
+from corral.runner.protocol.names import PEOPLE_SUFFIX
 from corral.runner.sandbox import temporary
 
 PART: Final = "homes"
@@ -65,10 +67,11 @@ class Home(BaseModel):
         return aside
 
     def _list_excluded(self) -> set[Path]:
-        owners = self.folder / "isolated" / self.agent
-        people = owners.with_suffix(".people")
+        owners = HostFacts(state=self.folder).locate_home(self.agent)
+        people = owners.with_suffix(PEOPLE_SUFFIX)
         homes = [self.folder, owners]
         with contextlib.suppress(StorageError):  # `pack` reports an unreadable folder
             homes += [people / name / "home" for name in disk.list_names(people)]
         transient = [owners.with_suffix(temporary.SUFFIX), self.folder / "lost+found"]
+        transient += owners.parent.glob(f"{temporary.REHEARSAL_PREFIX}*")
         return {*find_caches(homes), *transient}

@@ -20,6 +20,7 @@ KEPT = (".codex/sessions/one", f"{PERSON}/home/.claude/two", f"{PERSON}/work/.ca
 LEFT_OUT = (
     ".npm/_cacache/index",
     "isolated/scout/.cache/pip/wheel",
+    "isolated/.try-1/clone",
     "isolated/scout.tmp/1/tmp/file",
     f"{PERSON}/home/.cache/uv/wheel",
 )
