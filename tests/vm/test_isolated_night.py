@@ -40,8 +40,8 @@ def start_gitea(guest):
     user = f"--username {gitea.OWNER} --password {gitea.PASSWORD} --email owner@example.org"
     guest.run(f"mkdir -m 700 /var/gitea; echo {settings} >/var/gitea/app.ini")
     guest.run(f"{program} migrate && {program} admin user create --admin {user}")
-    guest.run(f"systemd-run --unit=gitea --uid=root {program} web")
-    guest.machine.wait_for_open_port(3000)
+    guest.run(f"systemd-run --unit=gitea --uid=root --setenv=PATH=$PATH {program} web")
+    guest.machine.wait_for_open_port(3000, timeout=WAIT_S)
 
 
 def create_project(guest):
@@ -62,12 +62,6 @@ def guest(tmp_path_factory, session_seed):
         yield guest
 
 
-def skip_wait(guest, cure):
-    wait.until(lambda: int(guest.query(WAITING)), WAIT_S, "the waiting retry")
-    guest.run(cure)
-    guest.query(DUE)
-
-
 def test_the_key_proxy_removes_an_agents_own_key(guest):
     proxy = "--unix-socket /run/corral-api-smith_openai/socket http://localhost/v1/responses"
     body = json.dumps({"model": "m", "input": [{"role": "user", "content": "hello"}]})
@@ -79,13 +73,21 @@ def test_one_message_becomes_a_pull_request_through_a_rate_limit_and_a_switch(gu
     guest.use_phone(f"--no-wait smith {' NEXT '.join(STEPS)}")
     guest.machine.wait_for_file("/run/limit.held", timeout=WAIT_S)
     guest.run("echo 429 >/run/outage; touch /run/limit")
-    skip_wait(guest, "rm /run/outage")
+    wait.until(lambda: int(guest.query(WAITING)), WAIT_S, "the waiting retry")
+    guest.run("rm /run/outage")
+    guest.query(DUE)
 
     between_calls = f"ls /run/switch.held && find {HOME} -name '*.settled.txt' | grep ."
     guest.machine.wait_until_succeeds(between_calls, timeout=WAIT_S)
     guest.switch("specialisation/changed")
     guest.run(f"echo 127.0.0.1 {DOMAIN} >>/etc/hosts")
-    skip_wait(guest, "touch /run/switch")
+    guest.run("touch /run/switch")
+
+    def has_resumed():
+        guest.query(DUE)
+        return "switched" in guest.run(f"find {HOME} -name steps -exec cat {{}} + || true")
+
+    wait.until(has_resumed, WAIT_S, "the retry after the switch")
 
     posts = "\n".join(guest.use_phone("--read smith It is open."))
     for text in ("I will keep trying", "It is open.", f"/{SHOP}/pulls/1"):
@@ -93,7 +95,7 @@ def test_one_message_becomes_a_pull_request_through_a_rate_limit_and_a_switch(gu
     (pull,) = json.loads(call_gitea(guest, f"/repos/{SHOP}/pulls"))
     steps = call_gitea(guest, f"/repos/{SHOP}/raw/steps?ref={pull['head']['sha']}")
     assert steps.split() == ["write", "fix", "switched"]
-    guest.run(f"! grep -rFf /var/lib/secrets/gitea {HOME} /run/requests.jsonl")
+    guest.run(f"! grep -qrFf /var/lib/secrets/gitea {HOME} /run/requests.jsonl")
 
 
 def test_a_restore_brings_back_an_isolated_conversation(guest):

@@ -2,7 +2,7 @@
 
 A connection to its socket sends `AGENT TEXT`. The client writes TEXT into its direct chat with
 AGENT, waits for the same text in capitals, and responds with everything that the agent has posted.
-With `--no-wait AGENT TEXT`, it only writes. With `--read AGENT TEXT`, it only waits for TEXT.
+With `--no-wait AGENT TEXT`, it only writes. With `--read AGENT TEXT`, it only waits for that line.
 """
 
 import asyncio
@@ -56,7 +56,7 @@ class Phone(EncryptingPerson):
             await self.sync()
             events = [event for event in await self.history(room_id) if event["sender"] == ghost]
             texts = [shown(event) or event["type"] for event in events if event["content"]]
-            return texts if any(text in post.split("\n\n") for post in texts) else None
+            return texts if any(text in post.splitlines() for post in texts) else None
 
         return await wait.until_async(lambda: unless_down(replies()), TIMEOUT_S, text)
 
