@@ -63,7 +63,7 @@ def refuse_exposed_tokens(plans: Iterable[Plan], inheritance: Inheritance) -> No
         projects = plan.projects if isinstance(plan, AcpPlan) else {}
         for name, project in projects.items():
             if project.get("token_env") not in (None, *hidden):
-                hint = "set both in the corral.toml of `corral up`"
+                hint = "set both in the corral.toml of `corral up`, or in the NixOS options"
                 raise ConfigError(f"projects.{name}.token_env: needs isolate", hint=hint)
 
 
@@ -109,9 +109,8 @@ def _check_isolation(plan: ExecPlan | AcpPlan, inheritance: Inheritance) -> Iter
 
 
 def _check_tokens(inheritance: Inheritance) -> Iterator[Finding]:
-    for name, forge in inheritance.forge_plans.items():
-        if forge.problem or not inheritance.forges[name]["token"]:
-            problem = forge.problem or f"{forge.variable} holds no token"
+    for name in inheritance.forge_plans:
+        if problem := inheritance.find_token_problem(name):
             yield _describe_fault(f"token of {name}", problem, "correct that, and restart")
 
 
