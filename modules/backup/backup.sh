@@ -2,6 +2,7 @@
 # Writes a backup into DIRECTORY, verifies it, and deletes all but the newest KEEP backups.
 # A failed or killed run deletes no backup. Folders with other names are left alone.
 # A backup that lacks only unreadable files of a home counts, but the unit fails to report them.
+# The last complete backup then stays too.
 set -euo pipefail
 shopt -s nullglob
 
@@ -14,10 +15,14 @@ corral restore --check .partial
 
 # Listed before the rename, so that the new backup stays even if the clock was set back.
 older=([0-9][0-9][0-9][0-9]-??-??T??-??-??.???Z)
-mv -T .partial "$(date -u +%Y-%m-%dT%H-%M-%S.%3NZ)"
+name=$(date -u +%Y-%m-%dT%H-%M-%S.%3NZ)
+mv -T .partial "$name"
+[ "$status" -ne 0 ] || echo "$name" >.complete
+complete=$(cat .complete 2>/dev/null || true)
 sync .
 
 for ((index = 0; index <= ${#older[@]} - KEEP; index++)); do
+  [ "${older[index]}" != "$complete" ] || continue
   mv -T "${older[index]}" .expired
   rm -rf .expired
 done

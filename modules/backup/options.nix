@@ -45,7 +45,10 @@ in
         type = types.ints.positive;
         default = 7;
         example = 30;
-        description = "Number of backups to keep. Older ones are deleted after a verified backup.";
+        description = ''
+          Number of backups to keep. Older ones are deleted after a verified backup, except the
+          last complete one.
+        '';
       };
       includeHomes = mkOption {
         type = types.bool;

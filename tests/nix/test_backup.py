@@ -8,12 +8,13 @@ import pytest
 from tests.nix import nix
 
 OLD = ["2020-01-01T00-00-00.000Z", "2021-01-01T00-00-00.000Z", "2999-01-01T00-00-00.000Z"]
+UNREADABLE = '[ "$1" = restore ] || { mkdir "$2"; exit 1; }'
 
 
 def back_up(tmp_path, keep, trouble=""):
     directory, program = tmp_path / "backups", tmp_path / "corral"
     for name in [*OLD, "mine", ".partial"]:
-        (directory / name).mkdir(parents=True)
+        (directory / name).mkdir(parents=True, exist_ok=True)
     program.write_text(f'#!/bin/sh\n{trouble}\n[ "$1" = restore ] || mkdir "$2"\n')
     program.chmod(0o755)
     env = {"PATH": f"{tmp_path}:{os.defpath}", "DIRECTORY": directory, "KEEP": str(keep)}
@@ -37,6 +38,15 @@ def test_a_failed_or_killed_backup_deletes_nothing(tmp_path, trouble):
 
 
 def test_an_unreadable_file_is_reported_and_does_not_cost_the_backup(tmp_path):
-    status, names = back_up(tmp_path, 4, '[ "$1" = restore ] || { mkdir "$2"; exit 1; }')
+    status, names = back_up(tmp_path, 4, UNREADABLE)
     assert status == 1
     assert names > {*OLD, "mine"}
+
+
+def test_the_last_complete_backup_stays_until_there_is_another(tmp_path):
+    _, complete = back_up(tmp_path, 1)
+    for _ in range(2):
+        _, names = back_up(tmp_path, 1, UNREADABLE)
+        assert names > complete
+        assert len(names) == len(complete) + 1
+    assert back_up(tmp_path, 1)[1] & names == {"mine"}
