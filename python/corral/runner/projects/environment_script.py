@@ -26,15 +26,13 @@ def locate_script(project: Mapping[str, Any] | None) -> Path | None:
 
 def build_wrapper(
     project: Mapping[str, Any] | None,
-    purpose: Literal["chat", "terminal", "command"],
+    purpose: Literal["chat", "terminal"],
     timeout_s: float = TIMEOUT_S,
 ) -> list[str]:
     """Return the words that go directly before a command. A sandbox also needs `Grant.script`.
 
-    The agent of a `chat` or `terminal` starts even if the script fails. For a `chat`, the first
-    line of output has the problem or is empty, and the agent starts when it has input.
-    A `command` is looked up on the script's PATH. After a failure it does not run, and the exit
-    status is `sourcing.FAILED_STATUS`.
+    The agent starts even if the script fails. For a `chat`, the first line of output has the
+    problem or is empty, and the agent starts when it has input.
     """
     script = locate_script(project)
     if project is None or script is None:

@@ -17,7 +17,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-FAILED_STATUS = 96
 _NOT_FOUND_STATUS = 127
 _DESCRIPTOR_MIN = 100  # scripts redirect the low ones
 _CLAUDE_ENV = Path(__file__).parents[1] / "vendors/claude_env.sh"
@@ -132,8 +131,7 @@ def pin_program(command: list[str]) -> list[str]:
 
 def main() -> None:
     purpose, script, original, timeout_s, kept, *command = sys.argv[1:]
-    if purpose != "command":
-        command = pin_program(command)
+    command = pin_program(command)
     variables = dict(os.environ)
     problem = ""
     try:
@@ -147,8 +145,6 @@ def main() -> None:
         select.select([0], [], [])  # until then, the runner can tell the script's processes
     elif problem:
         sys.stderr.write(f"The environment script {script} {problem}.\n")
-        if purpose == "command":
-            sys.exit(FAILED_STATUS)
         sys.stderr.write("The agent starts without it.\n")
 
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them

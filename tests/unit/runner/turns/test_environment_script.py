@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from corral.runner.projects import environment_script, sourcing
+from corral.runner.projects import environment_script
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.contract.agents import create_repository
 from tests.harness.agents.lab import write, write_script
@@ -20,9 +20,9 @@ def confine(runner, *workplaces):
     runner.sandbox = Sandbox(SandboxPlan(home=home, user_home=runner.folder, workplaces=workplaces))
 
 
-def wrap(script, purpose):
+def wrap(script):
     project = {"path": script.parent, "environment_script": script.name}
-    return environment_script.build_wrapper(project, purpose)
+    return environment_script.build_wrapper(project, "terminal")
 
 
 async def start(runner, text, checkout="shared", name="env.sh", **settings):
@@ -92,13 +92,12 @@ async def test_the_agent_starts_after_a_timeout(runner, monkeypatch):
         ("exec true", "ended its shell"),
     ],
 )
-def test_a_command_runs_only_after_a_success(tmp_path, ending, problem):
+def test_its_variables_apply_only_after_a_success(tmp_path, ending, problem):
     write(script := tmp_path / "it's.sh", f"export COLOUR=$'a=\\n\\xff'\n{ending}\n")
-    wrapper = wrap(script, "command")
+    wrapper = wrap(script)
     command = [*wrapper, "/bin/sh", "-c", 'printf %s "$COLOUR"']
     done = subprocess.run(command, capture_output=True, check=False)
-    expected = (sourcing.FAILED_STATUS, b"") if problem else (0, b"a=\n\xff")
-    assert (done.returncode, done.stdout) == expected
+    assert (done.returncode, done.stdout) == (0, b"" if problem else b"a=\n\xff")
     assert problem.encode() in done.stderr
 
 
@@ -116,13 +115,13 @@ def test_an_editable_install_leads_to_the_clone(tmp_path, name, text):
     write(shop / "env.sh", f". {shop}/.venv/bin/activate")
     for folder in (shop, clone):
         write(folder / "src/cart/__init__.py", f"print('{folder.name}')")
-    command = [*wrap(shop / "env.sh", "command"), "python", "-c", "import cart"]
+    command = [*wrap(shop / "env.sh"), "env", "python", "-c", "import cart"]
     assert subprocess.check_output(command, cwd=clone) == b"clone\n"
 
 
 def test_claudes_commands_get_its_node_options(tmp_path):
     write(script := tmp_path / "env.sh", "export NODE_OPTIONS='--a --b'")
-    command = [*wrap(script, "command"), *AS_CLAUDE, "/usr/bin/printenv", "NODE_OPTIONS"]
+    command = [*wrap(script), *AS_CLAUDE, "/usr/bin/printenv", "NODE_OPTIONS"]
     assert subprocess.check_output(command, env={}) == b"--a --b\n"
 
 
@@ -131,7 +130,7 @@ def test_the_agent_keeps_its_program_and_interpreter(tmp_path):
         write_script(tmp_path / name, f"echo {name}")
     (tmp_path / "own/agent").write_text("#!/usr/bin/env -S node --no-warnings=X\n")
     write(script := tmp_path / "env.sh", f"PATH={tmp_path}/project")
-    command = [*wrap(script, "terminal"), "agent"]
+    command = [*wrap(script), "agent"]
     assert subprocess.check_output(command, env={"PATH": f"{tmp_path}/own"}) == b"own/node\n"
 
 
