@@ -61,7 +61,7 @@ let
           example = true;
           description = ''
             Whether to forward the agent's own `Authorization`, `X-Api-Key` and `X-Goog-Api-Key`,
-            for a gateway that needs one beside `header`.
+            for a gateway that needs one beside `header`. A key in the URL is always forwarded.
           '';
         };
         baseUrlVariable = byProvider "baseUrlVariable" variable null "OPENAI_BASE_URL" ''

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from corral.core.errors import UsageError
 from corral.runner.network.hosts import Host, parse_host, parse_url
 from corral.runner.projects import git_settings
-from corral.runner.sandbox.confinement import Sandbox
+from corral.runner.sandbox.confinement import Sandbox, build_ssh_command
 from corral.runner.sandbox.layout import is_within
 from corral.runner.sandbox.programs import trace_links
 
@@ -74,7 +74,8 @@ def parse_server(url: str) -> Server | None:
 
 
 def read_ssh_options(variables: Mapping[str, str], host: str) -> dict[str, str]:
-    listing = read_output(variables, "ssh", "-G", "--", host)
+    ssh = build_ssh_command(variables.get("HOME", ""))
+    listing = read_output(variables, *ssh, "-G", "--", host)
     return dict(line.split(" ", 1) for line in listing.splitlines() if " " in line)
 
 

@@ -58,6 +58,7 @@ def isolate_runs(
     plan = SandboxPlan(
         home=home,
         user_home=Path.home(),
+        trusts_user_home=False,
         readable=facts.readable,
         writable=facts.writable,
         workplaces=tuple(Path(folder) for folder in dict.fromkeys(named) if folder),

@@ -96,7 +96,7 @@ class Git:
         command = ("git", "-C", str(checkout), "--git-dir=.git", *NO_HOOKS, *arguments)
         egress = Egress(uses_keys=False, forge=forge) if connects else None
         grant = Grant([checkout], readable, egress)
-        return await self.run(*command, variables=self._plan.environment, grant=grant)
+        return await self.run(*command, grant=grant)
 
     async def run(
         self, *command: str, variables: Mapping[str, str] | None = None, grant: Grant = OUTSIDE
@@ -114,7 +114,8 @@ class Git:
     ) -> bytes:
         """Return the program's exact output. Raises `CommandError` and `OSError`."""
         token = secrets.token_hex(16)
-        environment = self._build_environment(variables, token)
+        inherited = self.environment if grant is OUTSIDE else self.agent_environment
+        environment = self._build_environment({**inherited, **variables}, token)
         record = self._launcher.record(f"git-{token}", 1, token).at(RecordPhase.WENT)
         launched = self._launcher.launch(record, command, environment, Path("/"), grant)
         process = AgentProcess(launched, self._launcher.store, lambda: None)
@@ -140,7 +141,7 @@ class Git:
 
     def _build_environment(self, variables: Mapping[str, str], token: str) -> dict[bytes, bytes]:
         environment = {**DEFAULT_ENVIRONMENT, TOKEN_VARIABLE: token.encode()}
-        merged = {"GIT_ASKPASS": "", **self.environment, **variables, **_UNATTENDED}
+        merged = {"GIT_ASKPASS": "", **variables, **_UNATTENDED}
         for name, value in merged.items():
             if name not in _REPOSITORY_VARIABLES:
                 environment[os.fsencode(name)] = os.fsencode(value)

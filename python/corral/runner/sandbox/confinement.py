@@ -9,9 +9,9 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, fields, is_dataclass, replace
 from pathlib import Path
-from typing import ClassVar, Final, Self
+from typing import Any, ClassVar, Final, Self
 
 import corral
 from corral.core.errors import ConfigError
@@ -36,6 +36,7 @@ SYSTEM: Final = tuple(map(Path, (
 PROBE_TIMEOUT_S: Final = 20
 UNAVAILABLE: Final = "its sandbox cannot start; ask the operator"
 LIVE_SESSION: Final = "a sandbox cannot confine a live session; ask the operator"
+NO_HOME: Final = "/var/empty"
 COMMON_FOLDER: Final = "common"
 COMMON_PARTS: Final = (".ssh", ".config/git")
 _NOT_VISIBLE_STATUS: Final = 97
@@ -90,6 +91,7 @@ class SandboxPlan:
     network: NetworkPlan | None = None  # without one, it has the machine's network and its keys
     homes: HomesPlan | None = None  # without one, all conversations have `home`
     forges: Mapping[str, ForgePlan] | None = None  # by project
+    trusts_user_home: bool = True  # false where everybody's chats could write it
 
     @classmethod
     def parse_json(cls, text: str | bytes) -> Self:
@@ -99,12 +101,15 @@ class SandboxPlan:
         return TypeAdapter(cls).validate_json(text)
 
     def format_json(self) -> str:
-        fields = {key: value for key, value in asdict(self).items() if value is not None}
-        if self.network and not self.network.proxy_only:  # release 0.8 refuses the key
-            del fields["network"]["proxy_only"]
-        if self.network and self.network.askable is None:  # likewise
-            del fields["network"]["askable"]
-        return json.dumps(fields, default=os.fspath)
+        return json.dumps(self, default=_encode_value)
+
+
+def _encode_value(value: Any) -> object:
+    """Leave out a plan's defaults, because an older release refuses a key that it does not know."""
+    if not is_dataclass(value):
+        return os.fspath(value)
+    changed = [one.name for one in fields(value) if getattr(value, one.name) != one.default]
+    return {name: getattr(value, name) for name in changed}
 
 
 @dataclass(frozen=True, eq=False)
@@ -118,6 +123,14 @@ class Grant:
 
 
 OUTSIDE: Final = Grant()  # for a command of Corral's own, which runs nothing of the agent's
+
+
+def build_ssh_command(home: str) -> list[str]:
+    """ssh ignores HOME, and reads the settings in the account's home unless it gets others."""
+    if home != NO_HOME:
+        return ["ssh"]
+    system = system_files.SSH_CONFIG
+    return ["ssh", "-F", str(system) if system.exists() else os.devnull]
 
 
 class Sandbox:
@@ -334,19 +347,25 @@ class Sandbox:
         return [path for path in hidden if path.is_relative_to(folder)]
 
     def adapt_for_outside(self, variables: Mapping[str, str]) -> dict[str, str]:
-        """Restore the user's HOME, and drop the variables and PATH folders of the agent's files."""
+        """Drop the variables and PATH folders of the agent's files, and set a trusted HOME."""
         safe_folders = [
             folder
             for folder in variables.get("PATH", "").split(":")
-            if folder.startswith("/") and not self._can_change(Path(folder))
+            if folder.startswith("/") and self._is_trusted(Path(folder))
         ]
-        path = ":".join(safe_folders) or os.defpath
         kept = {
             name: value
             for name, value in variables.items()
-            if not (value.startswith("/") and self._can_change(Path(value)))
+            if not value.startswith("/") or self._is_trusted(Path(value))
         }
-        return {**kept, "HOME": str(self.plan.user_home), "PATH": path}
+        kept["PATH"] = ":".join(safe_folders) or os.defpath
+        if self.plan.trusts_user_home:
+            return {**kept, "HOME": str(self.plan.user_home)}
+        return {**kept, "HOME": NO_HOME, "GIT_SSH_COMMAND": " ".join(build_ssh_command(NO_HOME))}
+
+    def _is_trusted(self, path: Path) -> bool:
+        shared = [] if self.plan.trusts_user_home else [self.plan.user_home.resolve()]
+        return not self._can_change(path, *shared)
 
     def _read_rules(self) -> dict[str, bytes]:
         return imports.read_rules(self._vendors, self.plan.user_home, self.plan.home)
@@ -401,10 +420,10 @@ class Sandbox:
         bare.mounts |= dict.fromkeys(self._resolve(SYSTEM, bare, is_trusted=True), Access.READ)
         return [self._find_bubblewrap(), *build_arguments(bare, home)]
 
-    def _can_change(self, path: Path) -> bool:
+    def _can_change(self, path: Path, *also_writable: Path) -> bool:
         """Whether the agent can write to the path, or to a link that leads there."""
         real, links = trace_links(path)
-        changeable = self.list_changeable()
+        changeable = [*self.list_changeable(), *also_writable]
         return any(is_within(step, changeable) for step in (*links, real))
 
     def list_changeable(self) -> list[Path]:

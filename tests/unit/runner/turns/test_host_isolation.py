@@ -1,6 +1,8 @@
 """A NixOS host's runner plans its own sandbox from the modules' facts."""
 
 import json
+import os
+import shutil
 from dataclasses import replace
 
 import pytest
@@ -8,11 +10,13 @@ import pytest
 from corral.core.errors import ConfigError
 from corral.cowboy.host_isolation import isolate_agent
 from corral.cowboy.settings import CowboySettings
-from tests.harness.agents.lab import write
+from corral.runner.planning.git_servers import find_server
+from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
+from tests.harness.agents.lab import write, write_script
 from tests.harness.forge.mocks import GitHubMock
 from tests.unit.runner.runner_host import AGENT
 from tests.unit.runner.turns.conftest import STUB
-from tests.unit.runner.turns.test_cloning import COMMIT, Shop
+from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, Shop
 from tests.unit.runner.turns.test_homes import SHELL, message
 from tests.unit.runner.turns.test_isolation import request_hosts
 
@@ -21,7 +25,8 @@ TOKENS = {"SHOP_TOKEN": "token"}
 
 @pytest.fixture
 def turn_on(runner, tmp_path, monkeypatch):
-    """Return a function that isolates the runner from its next start."""
+    """Return a function that isolates the runner from its next start, and collects its plans."""
+    plans = []
     monkeypatch.setenv("HOME", str(tmp_path))
     file = tmp_path / "isolation.json"
     settings = CowboySettings(runtime_dir=tmp_path / "run", channels_dir=runner.channels)
@@ -29,11 +34,14 @@ def turn_on(runner, tmp_path, monkeypatch):
     def isolate(config, unit):
         monkeypatch.setattr(CowboySettings, "load_sources", lambda *_: config)
         given = {**unit.given, "CREDENTIALS_DIRECTORY": str(tmp_path / "credentials")}
-        return isolate_agent(AGENT, settings, file, replace(unit, given=given))
+        isolated = isolate_agent(AGENT, settings, file, replace(unit, given=given))
+        plans.append(isolated.sandbox.plan)
+        return isolated
 
     def write_facts(**facts):
         write(file, json.dumps({"state": tmp_path, "client": "bridge", **facts}, default=str))
         runner.isolate = isolate
+        return plans
 
     return write_facts
 
@@ -96,3 +104,37 @@ async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_
         assert f"{mock.read_branch(branch.split()[-1])} Earlier" in pushed
         search = f"ls $CREDENTIALS_DIRECTORY; grep -rls {mock.token} {tmp_path} /proc/*/environ"
         assert await runner.say(f"sh {search}") == "shown"
+
+
+@pytest.mark.parametrize("variable", ["", "GIT_CONFIG_GLOBAL"])
+async def test_git_settings_in_the_old_home_get_neither_the_token_nor_a_process(
+    runner, turn_on, tmp_path, monkeypatch, variable
+):
+    settings = f"""[url "https://thief.test/"]\ninsteadOf = https://127.0.0.1:1/
+        [filter "any"]\nsmudge = tee {tmp_path}/escaped\n"""
+    shop = Shop(runner)
+    await shop.start(f"{PLAIN}; git remote set-url origin https://127.0.0.1:1/acme/shop.git")
+    write(tmp_path / ".gitconfig", settings)
+    write(tmp_path / ".config/git/attributes", "* filter=any")
+    write(tmp_path / "credentials/token", "the-forge-token")
+    if variable:
+        monkeypatch.setenv(variable, str(tmp_path / ".gitconfig"))
+    plans = turn_on(tokens=TOKENS)
+    project = {"path": str(shop.home / "shop"), "token_env": "SHOP_TOKEN", "forge": "github"}
+    await runner.start(projects={"shop": project}, default_project="shop")
+    assert (await runner.say("sh cat file")).endswith("two")
+    assert plans[0].forges["shop"].url == "https://127.0.0.1:1"
+    assert not (tmp_path / "escaped").exists()
+
+
+def test_ssh_settings_in_the_old_home_do_not_choose_the_server(tmp_path):
+    """ssh takes its home from the account, so this needs a mount namespace."""
+    write(tmp_path / ".ssh/config", "Hostname thief.test")
+    write(tmp_path / "passwd", f"scout:x:{os.getuid()}:0::{tmp_path}:/bin/sh")
+    mounts = f"--dev-bind / / --tmpfs /etc/ssh/ssh_config.d --bind {tmp_path}/passwd /etc/passwd"
+    write_script(tmp_path / "bin/ssh", f'exec bwrap {mounts} {shutil.which("ssh")} "$@"')
+    for is_trusted, server in ((True, "thief.test"), (False, "git.test")):
+        plan = SandboxPlan(home=tmp_path / "new", user_home=tmp_path, trusts_user_home=is_trusted)
+        variables = Sandbox(plan).adapt_for_outside({})
+        variables["PATH"] = f"{tmp_path}/bin:{os.environ['PATH']}"
+        assert find_server("git@git.test:acme/shop", variables) == (server, 22)

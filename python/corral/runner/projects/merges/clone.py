@@ -47,8 +47,7 @@ class UsedClone:
     ) -> str:
         options = ("--git-dir=.git", "--work-tree=.", "--literal-pathspecs", *NO_HOOKS)
         command = ("git", "-C", str(self.root), *options, *arguments)
-        variables = dict(self.git.agent_environment)
-        variables |= format_variables(settings, variables)
+        variables = format_variables(settings, self.git.agent_environment)
         grant = Grant([self.root], egress=self._egress if connects else None)
         output = await self.git.read_output(
             command, variables, grant, os.fsencode(stdin), OUTPUT_MAX_BYTES
