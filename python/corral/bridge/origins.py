@@ -43,10 +43,12 @@ class OriginRules:
 
     def fits(self, open_jobs: int, unprompted: int, capacity: int) -> bool:
         """Whether a queue takes another job. `unprompted` of its open jobs have no message."""
+        if self.has_event and open_jobs < capacity:
+            return True
         share = int(capacity * UNPROMPTED_SHARE) or 1
         if self.has_event:  # unprompted jobs beyond their share take no place from messages
             beyond_share = unprompted - share
-            return open_jobs < capacity or open_jobs - beyond_share < capacity
+            return open_jobs - beyond_share < capacity
         if self.can_wait:
             return open_jobs < share
         # Neither the queue's limit nor the unprompted share may be exceeded beyond the headroom.

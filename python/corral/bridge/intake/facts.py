@@ -48,9 +48,11 @@ class Facts:
     # It has no mention, and somebody else may have written since its sender was asked a question.
     is_contested: bool = False
     typed: RoomText = field(init=False)
+    is_stop: bool = field(init=False)  # after its prefixes, it only says to stop
 
     def __post_init__(self) -> None:
         self.typed = read_room_text(self.text)
+        self.is_stop = keywords.is_stop(self.typed.text)
 
     @property
     def open_requests(self) -> list[Link]:
@@ -107,7 +109,7 @@ class Batch:
         text = typed.text
         if typed.is_urgent or typed.command in (commands.CANCEL, commands.NOW):
             return True
-        if keywords.is_stop(text) or stop_phrases.may_mean_stop(text):
+        if facts.is_stop or stop_phrases.may_mean_stop(text):
             return True
         if facts.mentioned is not None:
             return False

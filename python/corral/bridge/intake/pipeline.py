@@ -129,9 +129,11 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     if refusal or isinstance(intent, Stop):
         return [_refuse(batch, facts.message.to(recipient.ghost, facts.text), refusal)]
     is_stop = isinstance(intent, Command) and intent.command is commands.CANCEL
-    if not is_stop and (reply := await _explain_unclear(batch, facts, recipient.ghost)):
-        return [reply]
-    if await _stops_background_work(batch, facts, recipient, intent):
+    if not is_stop:
+        explanation = await unclear_messages.explain_message(batch, facts, recipient.ghost)
+        if explanation:
+            return [_explain_unclear(batch, facts, recipient.ghost, explanation)]
+    if facts.is_stop and await _stops_background_work(batch, facts, recipient, intent):
         intent = Command(facts.text, commands.CANCEL)
     if isinstance(intent, Command) and intent.command is commands.RETRY:
         return await _resolve_retry(batch, facts, recipient, intent)
@@ -164,11 +166,8 @@ async def _resolve_new(batch: Batch, facts: Facts, recipient: Recipient) -> list
     return [replace(RoomNotice.in_reply(NoticeKind.NEW, request), notice_id=notice_id)]
 
 
-async def _explain_unclear(batch: Batch, facts: Facts, ghost: str) -> Classified | None:
+def _explain_unclear(batch: Batch, facts: Facts, ghost: str, hint: str) -> Classified:
     """Return the hint for a message that cannot run as it is written, or a rate limit's refusal."""
-    hint = await unclear_messages.explain_message(batch, facts, ghost)
-    if hint is None:
-        return None
     source = facts.message.to(ghost, "")
     source.is_command = True
     source.may_answer = False

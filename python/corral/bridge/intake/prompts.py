@@ -123,8 +123,6 @@ def build_request(
     """Build the request from its own message."""
     message = facts.message
     request = message.to(recipient.ghost, intent.text)
-    if not facts.typed.is_for_bridge:  # then the agent reads the text as the bridge does
-        request.last_parse = (facts.typed.text, facts.typed.parsed)
     request.age_s = facts.age_s
     request.attachments = quotes.extract_attachments(message.content)
     request.context_key = recipient.context_key
@@ -197,10 +195,11 @@ async def add_conversation(
         request.context_key = await prompt.choose_context(links)
     if isinstance(intent, Command) or request.is_command:
         return
+    if not (request.thread_root or batch.rules.history_messages.get(request.ghost)):
+        return
     if request.summary.kind is Kind.PREFIXED and len(request.text.split()) == 1:
         return  # with further words, an agent's command would be an ordinary prompt
-    has_history = batch.rules.history_messages.get(request.ghost)
-    if (has_history or request.thread_root) and not await _will_merge(batch, request):
+    if not await _will_merge(batch, request):
         await prompt.add_history(batch.policy)
         if isinstance(intent, Request):
             await prompt.add_gap_note(batch)

@@ -160,10 +160,12 @@ class LedgerAdmission:
     ) -> Committed | None:
         """Admit new, plain jobs that certainly fit in one round trip. Otherwise write nothing."""
         load = self._load
-        _, keys, _, rooms, needs_jobs = snapshot.build_query(incoming)
-        if load is None or self._budgeted or needs_jobs:
+        if load is None or self._budgeted:
             return None
-        if load.total + len(keys) > self._limits.agent_jobs_max:
+        if load.total + len(incoming.classified) > self._limits.agent_jobs_max:
+            return None
+        *_, rooms, needs_jobs = snapshot.build_query(incoming)
+        if needs_jobs:
             return None
         # Assume that the transaction and its mentions are new. `_IF_NEW` writes only if they are.
         known = LedgerSnapshot(

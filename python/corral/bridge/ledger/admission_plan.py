@@ -248,12 +248,13 @@ class _Planner:
             self._plan.notices.append(_make_gap_notice(mention))
         if _may_pass_for_permission(mention):
             self._plan_aside(job_id, mention)
-        if mention.summary.names and not mention.steers and job_id not in self._plan.asides:
+        if self._known.jobs and not mention.steers and job_id not in self._plan.asides:
             self._plan_command_hint(mention)
 
     def _plan_command_hint(self, command: Mention) -> None:
         """Say why a command waits, if its sender owes an answer in that conversation."""
-        if any(_owes_answer(command, job) for job in self._asking_jobs(command.room_id)):
+        asking = self._asking_jobs(command.room_id)
+        if command.summary.names and any(_owes_answer(command, job) for job in asking):
             self._plan.notices.append(RoomNotice.in_reply(NoticeKind.BEHIND_QUESTION, command))
 
     def _plan_aside(self, job_id: str, message: Mention) -> None:

@@ -13,7 +13,6 @@ from corral.core.chat.commands import BY_NAME, BY_SPELLING, Command, Follows, Ha
 
 ARGUMENT_MAX_CHARS: Final = 200  # a longer line is a sentence
 
-_MARK: Final = re.compile(r"\s*+[!/]")
 _NAME: Final = re.compile(r"\s*+([!/][\w-]++)")
 _QUESTION_MARK: Final = re.compile(r"\s*+!*+[?\uff1f][?\uff1f!\s]*+\Z")
 # Group 1 is the argument. A request starts where the match ends.
@@ -140,7 +139,7 @@ def summarise_prompt(prompt: str, *, has_files: bool = False) -> Summary:
 
 def has_command_mark(text: str) -> bool:
     """A quick test for intake, where most messages have no command and need no parsing."""
-    return _MARK.match(text) is not None
+    return text.lstrip().startswith(("!", "/"))
 
 
 def is_slash_command(text: str) -> bool:
