@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Any, Final, Protocol
 
 from corral.bridge import ids
-from corral.core.chat.grammar import Parsed, Summary, parse_message, summarise_prompt
+from corral.core.chat.grammar import PLAIN_REQUEST, Parsed, Summary, has_command_mark, parse_message
 
 # Keys that the event queue adds to an event. Their values are reasons, and they only restrict it.
 UNTRUSTED: Final = "corral.untrusted"  # it must not answer a question
@@ -93,17 +93,23 @@ class Mention:
     retry_events: tuple[str, ...] = ()  # the messages of all those jobs
     has_thread_gap: bool = False  # its thread has messages that the agent does not get
     steers: bool = False  # it is meant for its sender's running turn
+    # The text that was last parsed, and the result.
+    last_parse: tuple[str, Parsed] | None = field(default=None, compare=False, repr=False)
     unsent: tuple["Mention", ...] = ()  # of a retry: the messages that run after it
 
     @property
     def parsed(self) -> Parsed:
         """The text as its agent reads it."""
-        return parse_message(self.text, is_for_agent=True)
+        if self.last_parse is None or self.last_parse[0] != self.text:
+            self.last_parse = (self.text, parse_message(self.text, is_for_agent=True))
+        return self.last_parse[1]
 
     @property
     def summary(self) -> Summary:
         """The kind of message that its agent gets."""
-        return summarise_prompt(self.text, has_files=bool(self.attachments))
+        if not has_command_mark(self.text):
+            return PLAIN_REQUEST
+        return self.parsed.summarise(has_files=bool(self.attachments))
 
     @property
     def prompt(self) -> str:

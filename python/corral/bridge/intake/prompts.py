@@ -123,6 +123,8 @@ def build_request(
     """Build the request from its own message."""
     message = facts.message
     request = message.to(recipient.ghost, intent.text)
+    if facts.typed.command and not facts.typed.is_for_bridge:  # the agent reads it likewise
+        request.last_parse = (facts.typed.text, facts.typed.parsed)
     request.age_s = facts.age_s
     request.attachments = quotes.extract_attachments(message.content)
     request.context_key = recipient.context_key

@@ -75,7 +75,7 @@ class Summary(NamedTuple):
         return any(command.is_setting for command in followed)
 
 
-_PLAIN_REQUEST: Final = Summary()
+PLAIN_REQUEST: Final = Summary()
 
 
 class Parsed(NamedTuple):
@@ -97,7 +97,7 @@ class Parsed(NamedTuple):
     def summarise(self, *, has_files: bool = False) -> Summary:
         """Files are a request too, except after a command that cannot pass them on."""
         if not self.calls:
-            return Summary(Kind.PREFIXED) if is_slash_command(self.request) else _PLAIN_REQUEST
+            return Summary(Kind.PREFIXED) if is_slash_command(self.request) else PLAIN_REQUEST
         last = self.calls[-1].command
         passes_files = has_files and last.takes_request and not last.is_setting
         kind = Kind.PREFIXED if self.request or passes_files else Kind.COMMAND
@@ -133,7 +133,7 @@ def parse_message(text: str, *, is_for_agent: bool = False) -> Parsed:
 def summarise_prompt(prompt: str, *, has_files: bool = False) -> Summary:
     """Return the summary of the text that an agent will get."""
     if not has_command_mark(prompt):
-        return _PLAIN_REQUEST
+        return PLAIN_REQUEST
     return parse_message(prompt, is_for_agent=True).summarise(has_files=has_files)
 
 
