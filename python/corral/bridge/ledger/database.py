@@ -136,6 +136,7 @@ class Ledger:
     def __init__(self, target: Target, size: int) -> None:
         self.pooled: Final = target.pooled
         self.pace: Final = Pace()
+        self._opening = asyncio.Lock()
         self._pool = asyncpg.create_pool(
             min_size=0,
             max_size=size,
@@ -161,12 +162,22 @@ class Ledger:
     async def connection(self) -> AsyncIterator["asyncpg.Connection[asyncpg.Record]"]:
         """Borrow a connection. It is terminated if the block raises."""
         with faults_named():
-            async with self._pool.acquire(timeout=CONNECT_TIMEOUT_S) as borrowed:
-                try:
-                    yield borrowed
-                except BaseException:
-                    borrowed.terminate()
-                    raise
+            borrowed = await self._acquire()
+            try:
+                yield borrowed
+            except BaseException:
+                borrowed.terminate()
+                raise
+            finally:
+                await self._pool.release(borrowed, timeout=CONNECT_TIMEOUT_S)
+
+    async def _acquire(self) -> "asyncpg.pool.PoolConnectionProxy[asyncpg.Record]":
+        """Open one connection at a time. Most callers of a burst then find a free one."""
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            if self._pool.get_idle_size():
+                return await self._pool.acquire()
+            async with self._opening:
+                return await self._pool.acquire()
 
     async def fetch(self, query: str, *args: Any) -> list[Any]:
         async with self.connection() as borrowed:

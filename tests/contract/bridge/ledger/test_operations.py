@@ -14,7 +14,7 @@ import pytest
 from corral.bridge import ids
 from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError, NoSuchJobError
-from corral.bridge.ledger import admin
+from corral.bridge.ledger import admin, database
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import KNOWN, Ledger, Target, connection
 from corral.bridge.ledger.metrics import JobMetrics
@@ -206,3 +206,22 @@ async def test_explain_follows_the_order_per_conversation(target):
         rows = [await admin.read_job(ledger, job, order_per_conversation=True) for job in (b, c)]
         assert [row["waits_for"] for row in rows] == [None, b]
         assert (await admin.read_job(ledger, b))["waits_for"] == a
+
+
+@pytest.mark.suite("ci")
+async def test_the_pool_opens_one_connection_at_a_time_up_to_its_size(one_target, monkeypatch):
+    connect, opening, all_open = database.connect_primary, asyncio.Lock(), asyncio.Barrier(4)
+
+    async def connect_alone(*arguments, **options):
+        assert not opening.locked()
+        async with opening:
+            return await connect(*arguments, **options)
+
+    async def borrow():
+        async with ledger.connection() as borrowed:
+            await all_open.wait()
+            return borrowed.get_server_pid()
+
+    monkeypatch.setattr(database, "connect_primary", connect_alone)
+    async with Ledger(one_target, 4) as ledger:
+        assert len(set(await asyncio.gather(*(borrow() for _ in range(12))))) == 4
