@@ -9,9 +9,9 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields, is_dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import Any, ClassVar, Final, Self
+from typing import ClassVar, Final, Self
 
 import corral
 from corral.core.errors import ConfigError
@@ -101,15 +101,13 @@ class SandboxPlan:
         return TypeAdapter(cls).validate_json(text)
 
     def format_json(self) -> str:
-        return json.dumps(self, default=_encode_value)
+        return json.dumps(asdict(self, dict_factory=_drop_unused), default=os.fspath)
 
 
-def _encode_value(value: Any) -> object:
-    """Leave out a plan's defaults, because an older release refuses a key that it does not know."""
-    if not is_dataclass(value):
-        return os.fspath(value)
-    changed = [one.name for one in fields(value) if getattr(value, one.name) != one.default]
-    return {name: getattr(value, name) for name in changed}
+def _drop_unused(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Older releases refuse keys that they do not know, and need their own even if empty."""
+    unused = {"proxy_only": (), "trusts_user_home": True}
+    return {key: value for key, value in pairs if value != unused.get(key)}
 
 
 @dataclass(frozen=True, eq=False)
