@@ -4,6 +4,8 @@ import ast
 import functools
 import re
 
+import pytest
+
 from corral.bridge.account.problems import ADVICE
 from corral.bridge.diagnosis import checks
 from corral.core.diagnosis.fault_kinds import CODES, KINDS
@@ -94,6 +96,7 @@ def find_codes():
     return found
 
 
+@pytest.mark.suite("ci")
 def test_every_code_is_listed_once():
     """Add a new code to core/diagnosis/fault_kinds.py, and regenerate the reference."""
     assert {code for code, _ in find_codes()} == set(KINDS)

@@ -104,6 +104,7 @@ def test_the_text_after_a_time_is_kept_whole(typed, text):
 
 @settings(derandomize=True, max_examples=600, deadline=None)
 @given(st.sampled_from(UNDERSTOOD), st.sampled_from([" ", ", ", " - ", " (", "\n"]), SUFFIXES)
+@pytest.mark.suite("ci")
 def test_no_suffix_of_a_time_is_dropped_or_taken_as_text(row, gap, suffix):
     # After a duration, where no zone matters, these are text.
     assume(suffix not in PLACES or re.search(r"\d:|[ap]m|at |cron", row[0]))

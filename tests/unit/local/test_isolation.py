@@ -109,6 +109,7 @@ def test_the_start_names_hidden_headers_and_lapsed_rules(start, tmp_path, capsys
     assert ("server-managed settings for Claude do not apply" in printed) == (not url)
 
 
+@pytest.mark.suite("ci")
 def test_a_restart_repeats_only_warnings_and_changes(configure, tmp_path, capsys, monkeypatch):
     def read_start(line):
         configuration = configure(line)

@@ -233,6 +233,7 @@ def test_frame_max_bytes_when_encoding() -> None:
         protocol.encode_event(rejected_of(FRAME_MAX_BYTES + 1))
 
 
+@pytest.mark.suite("ci")
 def test_the_largest_reply_and_the_largest_prompt_fit_a_frame() -> None:
     payload = b"\xff" * protocol.REPLY_MAX_BYTES_LIMIT
     result = RunResult("completed", payload, "x" * 1000, True)

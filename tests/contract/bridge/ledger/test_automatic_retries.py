@@ -143,7 +143,7 @@ async def test_a_killed_request_is_retried_twice_even_across_restarts(chat):
     assert await count_faults(chat) == (1, 1)
 
 
-@quick
+@pytest.mark.suite("ci")
 async def test_a_night_of_failures_has_three_short_notices_and_no_fault(chat):
     await chat.start()
     await fail(chat, "fail limit,outage,outage,kill,ok")

@@ -14,6 +14,7 @@ from corral.runner.planning.git_servers import find_server
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write, write_script
 from tests.harness.forge.mocks import GitHubMock
+from tests.suites import sample_cases
 from tests.unit.runner.runner_host import AGENT
 from tests.unit.runner.turns.conftest import STUB
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, Shop
@@ -106,7 +107,7 @@ async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_
         assert await runner.say(f"sh {search}") == "shown"
 
 
-@pytest.mark.parametrize("variable", ["", "GIT_CONFIG_GLOBAL"])
+@pytest.mark.parametrize("variable", sample_cases(["GIT_CONFIG_GLOBAL", ""], every=2))
 async def test_git_settings_in_the_old_home_get_neither_the_token_nor_a_process(
     runner, turn_on, tmp_path, monkeypatch, variable
 ):

@@ -200,6 +200,7 @@ async def test_an_invalid_base_url_runs_nothing_and_is_reported(runner, isolate)
     assert runner.list_missing() == ["isolation"]
 
 
+@pytest.mark.suite("ci")
 async def test_the_proxy_passes_on_the_wait_that_an_agent_omits(runner, isolate, server):
     server.response = {"status": 429, "headers": {"Retry-After": "900"}}
     url = f"http://127.0.0.1:{server.port}/v1"
