@@ -76,6 +76,9 @@ in
   };
 
   systemd.services = {
+    # One emulated core starts all services at once. After a timeout, a service would begin again.
+    matrix-synapse.serviceConfig.TimeoutStartSec = "15min";
+    a2a-bridge.serviceConfig.TimeoutStartSec = "15min";
     corral-api-scout_openai = resolvesMocks;
     corral-egress-scout = resolvesMocks;
     cowboy-runner-scout.environment.SSL_CERT_FILE = "/run/tls.pem";
