@@ -69,6 +69,13 @@ def test_a_wrong_setting_is_named(configure, shop, flags, error):
     assert TOKEN not in str(raised.value)
 
 
+@pytest.mark.parametrize("remote", ["git@x.test:a/b", "http://x.test/a/b"])
+def test_a_first_start_says_where_to_name_your_own_server(configure, shop, remote):
+    run_script(f"git remote set-url origin {remote}", shop)
+    with pytest.raises(CorralError, match=r"corral\.toml.*without --project-token"):
+        configure(f"{FLAGS} {AGENT}").check_agents()
+
+
 def test_a_remote_that_an_agent_can_change_gets_no_token(configure, shop, tmp_path):
     write(tmp_path / "work/settings", "[user]\nname = Agent")
     run_script(f"git config include.path {tmp_path}/work/settings", shop)
