@@ -5,9 +5,10 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from tests.contract.agents import create_repository
 from tests.contract.compat.releases import mark_newest
 from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
-from tests.contract.compat.test_open_work import Service, ask
+from tests.contract.compat.test_open_work import Service, ask, fail_at_limit
 from tests.contract.local.test_several_machines import AgentRoom
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.unit.runner.turns.test_background_work import SLEEP, TIMER, run_call
@@ -64,6 +65,36 @@ async def test_each_chat_keeps_its_home_session_hosts_and_work_record(shell):
             await ask(guest, request_hosts(HOST, "localhost:1"), f"Allowed: `{HOST}`. Denied")
             assert await guest.count(QUESTION) == 1
             await ask(chats["owner"], request_hosts(HOST), QUESTION)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", ["0.8"])
+async def test_a_rollback_keeps_new_clones_and_ends_a_message_behind_a_retry(release, shell):
+    ready_to_start()
+    upgrade(shell)
+    project = create_repository(shell.folder / "shop", README="shop")["path"]
+    options = ("--auto-continue", f"--project=shop={project}", "--default-project=shop")
+    async with AsyncExitStack() as stack:
+        service = Service(shell, stack, "--isolate", *options)
+        with run_unit(shell):
+            chats = await open_chats(service)
+            for name, chat in chats.items():
+                await leave_files(chat, name)
+            guest = chats["guest"]
+            await guest.say(f"sh until test -e go; do sleep 0.1; done\n{fail_at_limit('runs')}")
+            await ask(guest, "queued", "This waits")
+            (mark,) = service.base.glob("clones/*/guest.mark")
+            mark.with_name("go").touch()
+            await guest.sees("I will continue")
+
+        roll_back(shell, release)
+        service.install(f"--dir={service.base}")
+        with run_unit(shell):
+            await guest.sees("I did not run this message, because Corral was rolled back")
+            await ask(guest, "!status", "waiting for an automatic retry")
+            for name, chat in chats.items():
+                await ask(chat, "@scout show history", f"left {name}\n")
+                await check_files(chat, name)
 
 
 def copy_folders(folders, target):
