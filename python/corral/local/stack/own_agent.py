@@ -210,10 +210,7 @@ class OwnAgent:
     def check_token(self, project: str) -> None:
         forge = self.forges[project]
         if forge.problem:
-            hint = ""
-            if {"forge", "forge_url"} & set(forge.problem.split()):  # no flag sets these
-                hint = "in corral.toml; if it lacks the project, start once without --project-token"
-            raise ConfigError(f"projects.{project}: {forge.problem}", hint=hint)
+            raise ConfigError(f"projects.{project}: {forge.problem}")
         from_files = read_variables(map(Path, self.env_files), (), {})
         if not tokens.read_token(forge, self.select_variables() | from_files):
             raise UsageError(

@@ -24,6 +24,7 @@ _SERVER: Final = re.compile(r"\A(?:[\w+]+://[^/]*|[^/]*:)")
 _SEGMENT: Final = r"(?!\.\.?(?:/|\Z))[\w.-]+"
 _REPOSITORY: Final = re.compile(rf"{_SEGMENT}(/{_SEGMENT})+", re.ASCII)
 _ROOT: Final = re.compile(rf"https?://[^/@?#\s]+(/{_SEGMENT})*", re.ASCII)
+_FIRST_START: Final = "to get the project into corral.toml, start once without --project-token"
 
 
 def plan_forge(project: Mapping[str, Any], remote: str, server: Host) -> ForgePlan:
@@ -34,10 +35,12 @@ def plan_forge(project: Mapping[str, Any], remote: str, server: Host) -> ForgePl
     if host is None or not _ROOT.fullmatch(url):
         raise ConfigError("forge_url must be like https://git.example.org, without a login")
     if url.startswith("http://") and not host.is_localhost:
-        raise ConfigError("a token goes over plain HTTP only to localhost; set an HTTPS forge_url")
+        problem = "a token goes over plain HTTP only to localhost; set an HTTPS forge_url"
+        raise ConfigError(problem, hint=_FIRST_START)
     kind = project.get("forge") or _KINDS.get(host.name)
     if not kind:
-        raise ConfigError(f'set forge to "github", "gitlab" or "gitea", whichever {host.name} runs')
+        problem = f'set forge to "github", "gitlab" or "gitea", whichever {host.name} runs'
+        raise ConfigError(problem, hint=_FIRST_START)
 
     path = _SERVER.sub("", remote)
     if is_http:
