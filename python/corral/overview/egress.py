@@ -22,7 +22,6 @@ from corral.runner.planning.host_facts import list_isolated, read_facts
 
 CONFIG: Final = Path("/etc/cowboy")
 CONNECT_TIMEOUT_S: Final = 2.0
-DAY_S: Final = 86_400
 DENIALS_SHOWN_MAX: Final = 5
 # Agents choose the URL, so only its host and port are shown.
 _DENIAL: Final = re.compile(
@@ -89,7 +88,7 @@ def _read_refusals(agent: str, file: Path) -> list[str] | None:
     path = facts.locate_home(agent).with_suffix(REFUSALS_SUFFIX)
     log = read_own(facts.state, str(path.relative_to(facts.state)))
     allowed = parse_entries(facts.allowed_hosts)
-    refused = refusals.parse_refusals(log, time.time() - DAY_S)
+    refused = refusals.parse_refusals(log, time.time() - refusals.REPORTED_S)
     return [refusals.shorten_host(host) for host in refused if host not in allowed]
 
 

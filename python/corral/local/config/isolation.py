@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
 
 from corral.core.diagnosis.findings import Finding, warning
 from corral.core.errors import CorralError
@@ -32,8 +31,6 @@ from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.sandbox.system_files import SSH_KEY
 from corral.runner.vendors.providers import HEADER_LISTS, PLACEHOLDER, PROVIDERS
 from corral.runner.vendors.registry import VENDORS
-
-DAY_S: Final = 86_400
 
 
 def add_network(name: str, agent: OwnAgent, plans: Sequence[SandboxPlan]) -> OwnAgent:
@@ -157,7 +154,7 @@ def check_refusals(name: str, plan: SandboxPlan) -> list[Finding]:
         return []
     log = plan.network.records.with_suffix(REFUSALS_SUFFIX)
     allowed = parse_entries(plan.network.hosts)
-    refused = refusals.read_refusals(log, time.time() - DAY_S)
+    refused = refusals.read_refusals(log, time.time() - refusals.REPORTED_S)
     counts = Counter(refusals.shorten_host(host) for host in refused if host not in allowed)
     if not counts:
         return []

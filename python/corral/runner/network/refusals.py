@@ -10,6 +10,7 @@ from typing import Final
 from corral.runner.network.hosts import Host, parse_host
 
 LOG_MAX_BYTES: Final = 128 * 1024  # the older half is then dropped
+REPORTED_S: Final = 86_400  # how far back the doctor looks
 SHOWN_MAX: Final = 5
 SHOWN_MAX_CHARS: Final = 60
 
