@@ -23,7 +23,7 @@ def interrupt_task(guest, phone, directory, name, command="true"):
     hang = f"test -e {name} && echo {name}-continued || (touch {name}; sleep 600)"
     phone.send("bot", f"tool edit a\nsync\nsh {hang}")
     for file in (name, "*.settled.txt"):
-        find = f"find {directory}/agents -name '{file}' || true"
+        find = f"find {directory}/agents {directory}/clones -name '{file}' || true"
         wait.until(lambda find=find: guest.run(find), WAIT_S, file)
     guest.run(command)
 
