@@ -77,7 +77,7 @@ STAGES = (
     Stage("crash", 10800, spare_workers=1),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
-    Stage("vm", 7200, by_file=True, cores_per_worker=2),
+    Stage("vm", 10800, by_file=True, cores_per_worker=2),
     Stage("contract", 7200, spare_workers=1),
     Stage("contract", 2400, floor=True, folders=OLDEST_CONTRACT),
 )
