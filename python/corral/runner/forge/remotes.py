@@ -24,7 +24,7 @@ _SERVER: Final = re.compile(r"\A(?:[\w+]+://[^/]*|[^/]*:)")
 _SEGMENT: Final = r"(?!\.\.?(?:/|\Z))[\w.-]+"
 _REPOSITORY: Final = re.compile(rf"{_SEGMENT}(/{_SEGMENT})+", re.ASCII)
 _ROOT: Final = re.compile(rf"https?://[^/@?#\s]+(/{_SEGMENT})*", re.ASCII)
-_FIRST_START: Final = "to get the project into corral.toml, start once without --project-token"
+_FIRST_START: Final = "if a corral.toml lacks the project, start once without --project-token"
 
 
 def plan_forge(project: Mapping[str, Any], remote: str, server: Host) -> ForgePlan:
