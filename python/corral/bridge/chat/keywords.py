@@ -63,8 +63,6 @@ def _may_answer(phrase: str) -> bool:
 
 def is_decision(text: str) -> bool:
     """A yes or a no, with or without a code, or the number of an option."""
-    if _begins_with_other_word(text):
-        return False
     return is_number(text) or _consists_of(text, _DECISIONS, _ENCOURAGEMENTS) or _has_code(text)
 
 

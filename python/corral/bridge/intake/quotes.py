@@ -22,8 +22,6 @@ _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 
 def extract_attachments(content: Mapping[str, Any]) -> tuple[Attachment, ...]:
     """A gallery's malformed item is kept: its download fails, which the sender is told."""
-    if content.get("msgtype") == "m.text":
-        return ()
     if message_types.is_gallery(content):
         return tuple(_read_file(as_dict(item)) for item in as_list(content.get("itemtypes")))
     if content.get("msgtype") in FILE_TYPES:
@@ -89,8 +87,6 @@ def read_body(content: Mapping[str, Any]) -> str:
 
 def complete_text(text: str, content: Mapping[str, Any]) -> str:
     """Add what a message's body leaves out. With its note, a fallback text is no yes or command."""
-    if content.get("msgtype") == "m.text":
-        return text
     if not message_types.is_extension(content):
         return add_location(text, content)
     if not text.strip():  # like a single file without a caption

@@ -6,7 +6,6 @@ from corral.bridge.chat.room_text import RoomText, find_misplaced_command
 from corral.bridge.intake import message_types
 from corral.bridge.intake.facts import Batch, Facts
 from corral.core.chat.commands import AgentKind, Command
-from corral.core.chat.grammar import has_command_mark
 
 _MISPLACED: Final = (
     "Nothing was run, because `{}` cannot follow another command. "
@@ -19,8 +18,6 @@ async def explain_message(batch: Batch, facts: Facts, ghost: str) -> str | None:
     """Return the hint's Markdown, or None if the message can run."""
     if not facts.text and message_types.is_extension(facts.message.content):
         return _UNREADABLE
-    if not has_command_mark(facts.text):
-        return None
     return await explain_misplaced_command(batch, facts.typed, ghost)
 
 

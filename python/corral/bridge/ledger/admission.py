@@ -162,7 +162,8 @@ class LedgerAdmission:
         load = self._load
         if load is None or self._budgeted:
             return None
-        if load.total + len(incoming.classified) > self._limits.agent_jobs_max:
+        mentions = sum(isinstance(item, Mention) for item in incoming.classified)
+        if load.total + mentions > self._limits.agent_jobs_max:
             return None
         *_, rooms, needs_jobs = snapshot.build_query(incoming)
         if needs_jobs:
