@@ -43,6 +43,7 @@ def test_an_unreadable_file_is_reported_and_does_not_cost_the_backup(tmp_path):
     assert names > {*OLD, "mine"}
 
 
+@pytest.mark.suite("quick")
 def test_the_last_complete_backup_stays_until_there_is_another(tmp_path):
     _, complete = back_up(tmp_path, 1)
     for _ in range(2):
@@ -50,3 +51,9 @@ def test_the_last_complete_backup_stays_until_there_is_another(tmp_path):
         assert names > complete
         assert len(names) == len(complete) + 1
     assert back_up(tmp_path, 1)[1] & names == {"mine"}
+
+
+@pytest.mark.suite("quick")
+def test_an_earlier_releases_last_backup_outlives_incomplete_ones(tmp_path):
+    _, names = back_up(tmp_path, 1, UNREADABLE)
+    assert names & set(OLD) == {OLD[-1]}
