@@ -62,7 +62,6 @@ def test_the_remote_tells_where_the_token_goes(remote, settings, expected):
         (f"{FLAGS} --project-token=shop=UNSET", "UNSET is not set"),
     ],
 )
-@pytest.mark.suite("ci")
 def test_a_wrong_setting_is_named(configure, shop, flags, error):
     with pytest.raises(CorralError, match=error) as raised:
         configure(f"{flags} {AGENT}").check_agents()

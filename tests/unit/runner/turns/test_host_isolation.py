@@ -111,7 +111,7 @@ async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_
 async def test_git_settings_in_the_old_home_get_neither_the_token_nor_a_process(
     runner, turn_on, tmp_path, monkeypatch, variable
 ):
-    settings = f"""[url "https://thief.test/"]\ninsteadOf = https://127.0.0.1:1/
+    settings = f"""[url "https://127.0.0.1:2/"]\ninsteadOf = https://127.0.0.1:1/
         [filter "any"]\nsmudge = tee {tmp_path}/escaped\n"""
     shop = Shop(runner)
     await shop.start(f"{PLAIN}; git remote set-url origin https://127.0.0.1:1/acme/shop.git")

@@ -172,7 +172,7 @@ async def test_work_that_was_deleted_without_a_merge_counts_as_unpushed(shop, sc
         f"{COMMIT} Empty; {PUSH}",
         f"{WORK}; {PUSH}",
         f"git pull -q origin main; {WORK}; {PUSH}:main",
-        pytest.param(f"{PUSH}; mv ~/remote ~/away", marks=CI),
+        pytest.param(f"{PUSH}; mv ~/remote ~/away", marks=QUICK),
     ],
 )
 async def test_nothing_happens_without_a_merge_or_a_deletion(shop, work):

@@ -99,7 +99,6 @@ async def test_the_person_gets_a_notice_where_no_wake_is_allowed(runner, monkeyp
 
 
 @pytest.mark.parametrize("cause", ["stop", "late-stop", "kill", "daemon", "tracked"])
-@pytest.mark.suite("ci")
 async def test_some_endings_are_no_news(runner, monkeypatch, cause):
     await start(runner, command=CLAUDE if cause == "tracked" else CODEX)
     steps = {"daemon": run_call("build", DAEMON), "tracked": run_call("job", SLEEP, MOVED)}
