@@ -7,7 +7,7 @@
 }:
 writeShellScriptBin "corral" ''
   case ''${1-} in
-    adopt | check-aof | check-config | drain | explain | post | query | reply | requests | \
+    adopt | check-aof | check-config | drain | explain | post | pr | query | reply | requests | \
       resubmit | run | runner | schema | send | strip-aof-zeros | turns)
       exec ${corral}/bin/cowboy "$@"
       ;;
