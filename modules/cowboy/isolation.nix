@@ -59,6 +59,7 @@ let
         serviceConfig = import ../common/strict.nix // {
           Type = "oneshot";
           RemainAfterExit = true;
+          TimeoutStartSec = lib.mkDefault "5min";
           User = options.user;
           Group = names.daemonUser agent;
           PrivateNetwork = true;
