@@ -111,7 +111,7 @@ let
             example = [ "*.readthedocs.io" ];
             description = ''
               With `isolate`, the host names that a person can allow for one conversation. Whoever
-              controls such a name's DNS can lead it to a private address, including this host's.
+              controls such a name's DNS can point it at a private address, including this host's.
             '';
           };
           port = port name;
