@@ -27,9 +27,15 @@ SELECT ghost, count(*) FILTER (WHERE kind = 'leased') AS leased,
 -- name: unsent
 -- The jobs of the agents $1 that only a send would advance. A disconnected agent's jobs are left
 -- out: each must record the outage, or other agents' jobs in its room could not pass it.
-SELECT job_id FROM bridge_delegations AS d
+-- A job that has found the agent back lets the disconnected jobs that were due before it go first.
+-- Claims take the oldest jobs, so it could otherwise starve the tasks that have the slots.
+WITH outages AS MATERIALIZED (
+    SELECT ghost, max(greatest(due_at, lease_expires_at)) AS next_attempt_at
+      FROM bridge_delegations
+     WHERE terminal_at IS NULL AND wait_cause IN ('reconnect', 'offline') GROUP BY ghost
+)
+SELECT job_id FROM bridge_delegations LEFT JOIN outages USING (ghost)
  WHERE terminal_at IS NULL AND ghost = ANY ($1::text[])
    AND state IN ('pending', 'a2a_prepared') AND attempts = never_left AND task_id IS NULL
    AND canceled_by IS NULL AND steering IS DISTINCT FROM 'sent'
-   AND ghost NOT IN (SELECT ghost FROM bridge_delegations
-                      WHERE terminal_at IS NULL AND wait_cause IN ('reconnect', 'offline'));
+   AND (next_attempt_at IS NULL OR wait_cause = 'workers' AND due_at > next_attempt_at);

@@ -266,6 +266,30 @@ async def test_an_offline_agents_task_keeps_its_slot_and_holds_up_no_other_agent
 
 
 @quick
+async def test_an_older_request_without_a_slot_does_not_starve_the_task_that_has_it(chat, link):
+    async def end_outage_before_retry(event_id):
+        await chat.wait_for_row(
+            "UPDATE bridge_delegations SET due_at = now() + interval '5 minutes' WHERE "
+            "event_id = $1 AND wait_cause = 'offline' AND lease_owner IS NULL RETURNING 1",
+            event_id,
+        )
+        link.is_cut = False
+
+    # Without a delay, one request is always due, as one of hundreds would be.
+    await chat.start(**FAST | {"retry_max_s": 600}, retry_initial_s=1e-6, concurrency=1)
+    link.is_cut = True
+    older = await chat.write("reply older", room=DIRECT)
+    await end_outage_before_retry(older)
+    newer = await start_task(chat)
+    link.is_cut = True
+    await end_outage_before_retry(newer)
+
+    chat.agent.finish()
+    await chat.ledger.execute("UPDATE bridge_delegations SET due_at = now()")
+    assert [await chat.outcome(asked) for asked in (newer, older)] == ["answered"] * 2
+
+
+@quick
 async def test_a_sleep_ends_no_turn(chat):
     await chat.start(**FAST)
     asked = await start_task(chat)
