@@ -15,12 +15,15 @@ corral restore --check .partial
 
 # Listed before the rename, so that the new backup stays even if the clock was set back.
 older=([0-9][0-9][0-9][0-9]-??-??T??-??-??.???Z)
-# Releases up to 0.8 kept only complete backups, and did not record which.
-[ -s .complete ] || echo "${older[*]: -1}" >.complete
-name=$(date -u +%Y-%m-%dT%H-%M-%S.%3NZ)
-mv -T .partial "$name"
-[ "$status" -ne 0 ] || echo "$name" >.complete
-complete=$(cat .complete)
+# While backups are incomplete, .complete names the one before the first of them.
+complete=
+if [ "$status" -ne 0 ]; then
+  [ -s .complete ] || echo "${older[*]: -1}" >.complete
+  sync .complete
+  complete=$(cat .complete)
+fi
+mv -T .partial "$(date -u +%Y-%m-%dT%H-%M-%S.%3NZ)"
+[ "$status" -ne 0 ] || rm -f .complete
 sync .
 
 for ((index = 0; index <= ${#older[@]} - KEEP; index++)); do

@@ -13,8 +13,9 @@ UNREADABLE = '[ "$1" = restore ] || { mkdir "$2"; exit 1; }'
 
 def back_up(tmp_path, keep, trouble=""):
     directory, program = tmp_path / "backups", tmp_path / "corral"
-    for name in [*OLD, "mine", ".partial"]:
-        (directory / name).mkdir(parents=True, exist_ok=True)
+    if not directory.exists():
+        for name in [*OLD, "mine", ".partial"]:
+            (directory / name).mkdir(parents=True)
     program.write_text(f'#!/bin/sh\n{trouble}\n[ "$1" = restore ] || mkdir "$2"\n')
     program.chmod(0o755)
     env = {"PATH": f"{tmp_path}:{os.defpath}", "DIRECTORY": directory, "KEEP": str(keep)}
@@ -51,6 +52,7 @@ def test_the_last_complete_backup_stays_until_there_is_another(tmp_path):
         assert names > complete
         assert len(names) == len(complete) + 1
     assert back_up(tmp_path, 1)[1] & names == {"mine"}
+    assert not list(tmp_path.glob("backups/.*"))
 
 
 @pytest.mark.suite("quick")
