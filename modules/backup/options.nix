@@ -46,8 +46,8 @@ in
         default = 7;
         example = 30;
         description = ''
-          Number of backups to keep. Older ones are deleted after a verified backup, except the
-          last complete one.
+          Number of backups to keep. Older ones are deleted after a verified backup. One with
+          unreadable files replaces no complete one, so up to twice as many can remain.
         '';
       };
       includeHomes = mkOption {

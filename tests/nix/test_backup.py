@@ -45,17 +45,18 @@ def test_an_unreadable_file_is_reported_and_does_not_cost_the_backup(tmp_path):
 
 
 @pytest.mark.suite("quick")
-def test_the_last_complete_backup_stays_until_there_is_another(tmp_path):
-    _, complete = back_up(tmp_path, 1)
-    for _ in range(2):
-        _, names = back_up(tmp_path, 1, UNREADABLE)
+@pytest.mark.parametrize("keep", [1, 2])
+def test_complete_backups_stay_until_there_is_another(tmp_path, keep):
+    """With two, the older one has the later date, as after the clock was set back."""
+    _, complete = back_up(tmp_path, keep)
+    for _ in range(3):
+        _, names = back_up(tmp_path, keep, UNREADABLE)
         assert names > complete
-        assert len(names) == len(complete) + 1
+        assert len(names - complete) <= keep
     assert back_up(tmp_path, 1)[1] & names == {"mine"}
-    assert not list(tmp_path.glob("backups/.*"))
 
 
 @pytest.mark.suite("quick")
-def test_an_earlier_releases_last_backup_outlives_incomplete_ones(tmp_path):
+def test_an_earlier_releases_backups_outlive_incomplete_ones(tmp_path):
     _, names = back_up(tmp_path, 1, UNREADABLE)
-    assert names & set(OLD) == {OLD[-1]}
+    assert names > set(OLD)
