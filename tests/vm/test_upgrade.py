@@ -150,10 +150,12 @@ class Guest:
         self.wait_for_open_jobs(2)
 
     def finish_question(self):
+        """With `auto_continue`, the command does not run behind an interrupted request."""
         wait.until(lambda: self.query(SMITH_IS_IDLE) == "t\n", WAIT_S, "the queued command")
         posts = self.read_smith()
         assert posts.count("It was not approved") == 1
-        assert posts.count("The mode is now **plan**") == 1
+        assert posts.count("- `!mode plan`") == 1
+        assert "The mode is now" not in posts
 
     def leave_continuation(self):
         """Send no probe, because a later request cancels it."""
