@@ -75,13 +75,7 @@ def lab():
 
 
 def say(lab, shell, *words):
-    try:
-        return shell.run("say", f"--dir={lab.home}/up", "--timeout-s=90", *words).stdout
-    except AssertionError as error:  # a notice hides the cause, and the lab is about to be deleted
-        if command := str(error).partition("details: corral ")[2].partition("\n")[0]:
-            with shell.start(*command.split()) as trace:
-                error.add_note("".join(trace.communicate(timeout=WAIT_S)))
-        raise
+    return shell.run("say", f"--dir={lab.home}/up", "--timeout-s=90", *words).stdout
 
 
 def run(lab, shell, command):

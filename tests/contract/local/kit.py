@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import pty
+import re
 import signal
 import socket
 import subprocess
@@ -100,8 +101,16 @@ class Shell:
                 out, err = process.communicate(typed, timeout=WAIT_S)
             finally:
                 process.kill()
-        assert process.returncode == status, out + err
+        assert process.returncode == status, out + err + self._read_trace(out + err)
         return subprocess.CompletedProcess(words, status, out, err)
+
+    def _read_trace(self, output):
+        """A notice hides its cause, so run the `corral trace` that is printed with it."""
+        command = re.search(r"corral (trace .*)", output)
+        if not command:
+            return ""
+        with self.start(*command[1].split()) as trace:
+            return "".join(trace.communicate(timeout=WAIT_S))
 
     def say(self, *words):
         """Return the text of the last line, whether it came as a reply or as an edit."""
