@@ -9,6 +9,8 @@ from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+from corral.core.clock import LOCAL_ZONE
+
 
 def describe_today() -> str:
     """Use the chat's time zone, or else this machine's."""
@@ -38,5 +40,5 @@ def add_date(messages: list[dict[str, Any]], today: str) -> None:
 
 
 def _read_local_zone() -> str:
-    path = os.environ.get("TZ", "").lstrip(":") or os.path.realpath("/etc/localtime")
+    path = os.environ.get("TZ", "").lstrip(":") or os.path.realpath(LOCAL_ZONE)
     return path.rpartition("zoneinfo/")[2]

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     import asyncio
 
+LOCAL_ZONE = "/etc/localtime"
+
 
 def wall_ms() -> int:
     """Unix time in milliseconds. It may jump, so use it for timestamps and not for durations."""

@@ -40,6 +40,8 @@ class LateWatcher:
         self._limits = limits
         self._refusal = refusal
         self._counts = counts
+        # Idle agents' long polls end together, and each would keep a connection of the pool open.
+        self._reading_cursor = asyncio.Lock()
 
     async def run(
         self, ghosts: Iterable[str], active: asyncio.Event, gateways: Collection[str] = ()
@@ -100,7 +102,8 @@ class LateWatcher:
 
     async def _admit_page(self, ghost: str) -> str | None:
         """Wait for the next tasks and admit them in order. Return an error code, or None."""
-        cursor = await self._ledger.fetchval(SQL["cursor"], ghost)
+        async with self._reading_cursor:
+            cursor = await self._ledger.fetchval(SQL["cursor"], ghost)
         tasks = await self._agents.list_late(ghost, cursor)
         if not isinstance(tasks, list):
             return tasks.code

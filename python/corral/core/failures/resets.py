@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
+from corral.core.clock import LOCAL_ZONE
 from corral.core.times.recurrence import RecurrenceError, find_zone, parse_whole
 
 AHEAD_MAX = timedelta(days=62)  # beyond any billing period
-LOCAL_ZONE = "/etc/localtime"
 # A TZif file without transitions (RFC 8536). A POSIX rule that follows it applies at all times.
 _EMPTY_ZONE_FILE = 2 * struct.pack(">5s15x6l7x", b"TZif2", 0, 0, 0, 0, 1, 1)
 _MINUTE = timedelta(minutes=1)

@@ -1,6 +1,5 @@
 """The label of the line about an agent's pushes, and what could be mistaken for it. No I/O."""
 
-import html
 import re
 import unicodedata
 from typing import Final
@@ -14,6 +13,8 @@ _DECORATION: Final = re.compile(rf"[^\w\n:{_SIGN}]|_")
 
 def has_imitation(text: bytes) -> bool:
     """Whether an agent's Markdown shows the label's sign or words, however it spells them."""
+    import html  # its table of entities would cost memory in each daemon
+
     shown = unicodedata.normalize("NFKC", html.unescape(text.decode(errors="replace")))
     lines = "\n".join(shown.casefold().splitlines())
     return bool(_RESEMBLANCE.search(_DECORATION.sub("", lines)))

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from corral.core.clock import LOCAL_ZONE
 from corral.core.failures.kinds import Kind
-from corral.core.failures.resets import LOCAL_ZONE
 from corral.core.shapes import as_object
 from corral.core.system.mounts import is_usable_folder
 from corral.core.wire.status_facts import Failure

@@ -10,8 +10,6 @@ from typing import Any
 from corral.core.clock import wall_ms
 from corral.core.failures import classifier, texts
 from corral.core.failures.kinds import Cure, Kind, find_cure
-from corral.core.failures.resets import read_reset
-from corral.core.failures.waits import find_wait_s
 from corral.core.shapes import as_object
 from corral.core.wire.status_facts import NO_FAILURE, RESET_MAX_MS, Failure
 from corral.runner.acp import quotas
@@ -95,6 +93,8 @@ class ErrorSigns:
 
     def _explain_limit(self, error: str, data: object) -> tuple[str, Failure] | None:
         """Return None unless a usage limit's reset is known."""
+        from corral.core.failures.resets import read_reset  # the date parsers take 1 MiB
+
         now = datetime.now(UTC)
         meter, epoch_s = self._limit
         used = quotas.find_used_window(self.quota, as_object(data).get("poolId"), now)
@@ -110,6 +110,8 @@ class ErrorSigns:
 
     def _find_end_ms(self, error: str) -> int:
         """Return the first whole minute after the wait that the server asks for, or 0."""
+        from corral.core.failures.waits import find_wait_s
+
         now_s = wall_ms() / 1000
         end_s = max(now_s + find_wait_s(error), self._take_retry_time_s())
         if end_s <= now_s + WAIT_MIN_S:

@@ -6,9 +6,10 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
-import prometheus_client  # noqa: F401  its import reads files, which must not happen on the loop
+import prometheus_client  # noqa: F401  its import reads files, which must not happen on the loopfrom types import SimpleNamespace
 import pytest
 
 from corral.bridge import ids
@@ -18,6 +19,7 @@ from corral.bridge.ledger import admin, database
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import KNOWN, Ledger, Target, connection
 from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.worker.late_output import LateWatcher
 from corral.core.metrics import Metrics
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ROOM, incoming, mention
@@ -225,3 +227,16 @@ async def test_the_pool_opens_one_connection_at_a_time_up_to_its_size(one_target
     monkeypatch.setattr(database, "connect_primary", connect_alone)
     async with Ledger(one_target, 4) as ledger:
         assert len(set(await asyncio.gather(*(borrow() for _ in range(12))))) == 4
+
+
+@pytest.mark.suite("ci")
+async def test_the_watches_of_idle_agents_share_a_connection(one_target):
+    async def list_late(ghost, cursor):
+        return []
+
+    agents = SimpleNamespace(list_late=list_late)
+    async with Ledger(one_target, 4) as ledger:
+        await ledger.execute("SELECT")
+        watcher = LateWatcher(ledger, agents, Limits(), refusal=None, counts=None)
+        await asyncio.gather(*(watcher._admit_page(ghost) for ghost in "abcd"))
+        assert ledger._pool.get_size() == 1

@@ -17,7 +17,16 @@ from tests.unit.loaded import modules_after
 
 REPOSITORY = Path(__file__).parents[4]
 # Each agent has a daemon and a runner, so their imports cost memory for each agent.
-UNUSED_BY_SERVICES = {"acp", "aiohttp", "markdown_it", "mcp", "prometheus_client", "rich"}
+UNUSED_BY_SERVICES = {
+    "acp",
+    "aiohttp",
+    "cronsim",
+    "html",
+    "markdown_it",
+    "mcp",
+    "prometheus_client",
+    "rich",
+}
 RUNNER_UNTIL_READY = """
 import dataclasses, signal
 from corral.cowboy.main import cli
