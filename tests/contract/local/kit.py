@@ -56,6 +56,14 @@ class Terminal:
         return self.shown.decode()
 
 
+class Command(subprocess.Popen):
+    def __exit__(self, kind, error, traceback):
+        """After a failure, `Popen` would wait forever for a program that nobody stops."""
+        if error is not None:
+            self.terminate()
+        return super().__exit__(kind, error, traceback)
+
+
 @dataclass
 class Shell:
     folder: Path
@@ -90,7 +98,7 @@ class Shell:
     def start(self, *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=None):
         if "up" in words:
             self.reserve_ports()
-        return subprocess.Popen(
+        return Command(
             [*self.program, *words], cwd=self.folder, env=self.env,
             stdin=stdin or subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True,
         )  # fmt: skip

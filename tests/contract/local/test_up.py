@@ -107,8 +107,10 @@ def test_a_start_warns_of_dead_servers_and_fails_if_its_port_is_taken(shell, rea
         assert shell.printed.count(f"cannot use the A2A server at {dead}") == 1
         assert shell.printed.count(f"cannot use the model server at {dead}") == 1
     port = json.loads((state / "facts.json").read_text())["bridge_port"]
+    redis_pid = state / "agents/pids/redis"
+    redis_pid.unlink()
     with shell.start("up", *flags) as process:
-        assert any("starting redis" in line for line in process.stderr)
+        until(redis_pid.exists, WAIT_S, "Redis' process")
         with socket.create_server((LOOPBACK, port)) as other:
             assert process.wait(WAIT_S) == 69
             assert not select.select([other], [], [], 0)[0]
@@ -193,7 +195,7 @@ def test_up_prints_the_cause_of_a_crash_loop_and_exits(shell, reachable, options
     shell.env["PATH"] = f"{server.parent}:{shell.env['PATH']}"
     error = shell.run("up", *options, status=69).stderr
     assert "up: redis keeps exiting (status 127)" in error
-    assert "\n  no libfoo\n" in error
+    assert "\n    no libfoo\n" in error
 
 
 def test_a_crash_loop_after_the_start_stops_every_process(shell, state):
