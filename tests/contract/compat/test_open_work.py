@@ -134,11 +134,11 @@ async def leave_question(service, name):
     await chat.say("!mode plan")
 
 
-async def finish_question(service, name, about_command):
+async def finish_question(service, name):
     """The agent that asked is gone, so only the answer to a new question counts."""
     chat = service.chats[name]
     await chat.sees("It was not approved")
-    await chat.sees(about_command)
+    await chat.sees("!retry")  # with `auto_continue`, the command behind it does not run
     decisions = service.work / "decisions"
     assert not decisions.exists() or "allow" not in decisions.read_text()
 
@@ -155,6 +155,7 @@ async def finish_question(service, name, about_command):
     await chat.say("yes")
     await wait.until_async(is_allowed, WAIT_S, "the reply")
     assert decisions.read_text().count("allow") == 1
+    assert not await chat.count("The mode is now")
     decisions.unlink()
 
 
@@ -186,7 +187,7 @@ async def leave_work_of_the_release(service):
 
 
 async def finish_work_of_the_release(service):
-    await finish_question(service, "upgraded", "- `!mode plan`")  # listed for `!retry`
+    await finish_question(service, "upgraded")
     desk = service.chats["desk"]
     assert not await desk.count("wren")
     await ask(desk, "!takeback", "Taken back")
@@ -208,7 +209,7 @@ async def leave_current_work(service):
 
 
 async def finish_current_work(service):
-    await finish_question(service, "rolled back", "The mode is now **plan**")
+    await finish_question(service, "rolled back")
     chats = service.chats
     assert not await chats["desk"].count("finch")
     await service.close_terminal("The conversation is back in its chat")
