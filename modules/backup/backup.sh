@@ -11,7 +11,10 @@ rm -rf .partial .expired
 status=0
 corral backup .partial || status=$?
 [ "$status" -le 1 ] || exit "$status"
-[ "$status" -eq 0 ] || touch .partial/incomplete
+if [ "$status" -ne 0 ]; then
+  touch .partial/incomplete
+  sync .partial
+fi
 corral restore --check .partial
 
 # Listed before the rename, so that the new backup stays even if the clock was set back.

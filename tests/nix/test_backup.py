@@ -45,18 +45,22 @@ def test_an_unreadable_file_is_reported_and_does_not_cost_the_backup(tmp_path):
 
 
 @pytest.mark.suite("quick")
-@pytest.mark.parametrize("keep", [1, 2])
-def test_complete_backups_stay_until_there_is_another(tmp_path, keep):
-    """With two, the older one has the later date, as after the clock was set back."""
+@pytest.mark.parametrize(
+    ("keep", "incomplete"), [(1, [1, 1, 1]), (2, [1, 1, 1]), (4, [1, 2, 3, 3])]
+)
+def test_complete_backups_stay_until_there_is_another(tmp_path, keep, incomplete):
+    """From two on, one of them has a later date, as after the clock was set back."""
     _, complete = back_up(tmp_path, keep)
-    for _ in range(3):
+    for count in incomplete:
         _, names = back_up(tmp_path, keep, UNREADABLE)
         assert names > complete
-        assert len(names - complete) <= keep
+        assert len(names - complete) == count
     assert back_up(tmp_path, 1)[1] & names == {"mine"}
+    assert not list(tmp_path.glob("backups/.*"))
 
 
 @pytest.mark.suite("quick")
 def test_an_earlier_releases_backups_outlive_incomplete_ones(tmp_path):
     _, names = back_up(tmp_path, 1, UNREADABLE)
-    assert names > set(OLD)
+    assert names > {*OLD, "mine"}
+    assert len(names) == len(OLD) + 2

@@ -98,6 +98,8 @@ with subtest("a backup with one other byte is refused, by the file's name"):
 with subtest("everything is put back, and started as the program says"):
     for verb in ("start", "restart"):  # as the how-to says
         machine.succeed(f"systemctl {verb} postgresql-setup", timeout=300)
+    machine.succeed(f"touch {KEPT}/incomplete")  # as the timer marks one with unreadable files
+    said(f"corral restore --check {KEPT}")
     said(f"corral restore {KEPT}")
     # As whoever was interrupted in the middle does it again.
     refused(f"corral restore {KEPT}", "state already exists")
