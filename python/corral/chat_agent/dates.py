@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from corral.core.clock import LOCAL_ZONE
+from corral.core.clock import read_zone_name
 
 
 def describe_today() -> str:
@@ -17,7 +17,7 @@ def describe_today() -> str:
     now = datetime.now().astimezone()
     zone = now.tzname()
     with contextlib.suppress(ZoneInfoNotFoundError, ValueError, OSError):
-        name = os.environ.get("CORRAL_TIME_ZONE") or _read_local_zone()
+        name = os.environ.get("CORRAL_TIME_ZONE") or read_zone_name()
         now = now.astimezone(ZoneInfo(name))
         zone = name
     return f"[Today is {now:%A, %Y-%m-%d}. The time zone is {zone} (UTC{now:%z}).]"
@@ -37,8 +37,3 @@ def add_date(messages: list[dict[str, Any]], today: str) -> None:
     else:
         text, *pictures = first["content"]
         first["content"] = [text | {"text": f"{today}\n\n{text['text']}"}, *pictures]
-
-
-def _read_local_zone() -> str:
-    path = os.environ.get("TZ", "").lstrip(":") or os.path.realpath(LOCAL_ZONE)
-    return path.rpartition("zoneinfo/")[2]

@@ -2,7 +2,9 @@
 
 import heapq
 import itertools
+import os
 import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
@@ -19,6 +21,12 @@ def wall_ms() -> int:
 def mono_s() -> float:
     """Monotonic time in seconds, for durations."""
     return time.monotonic()
+
+
+def read_zone_name(environment: Mapping[str, str] = os.environ) -> str:
+    """Return what this machine calls its time zone. It need not be an IANA name."""
+    name = environment.get("TZ", "").lstrip(":") or LOCAL_ZONE
+    return os.path.realpath(name).rpartition("zoneinfo/")[2] if name.startswith("/") else name
 
 
 class Clock(Protocol):

@@ -16,7 +16,7 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
-from corral.core.clock import LOCAL_ZONE
+from corral.core.clock import read_zone_name
 from corral.core.times.phrases import AHEAD_MAX as AHEAD_MAX  # noqa: PLC0414  re-exported
 from corral.core.times.phrases import FORMS as FORMS  # noqa: PLC0414  re-exported
 from corral.core.times.phrases import (
@@ -144,8 +144,7 @@ def find_zone(name: str) -> tzinfo:
 
 def find_local_zone(environment: Mapping[str, str] = os.environ) -> str:
     """Return the IANA name of this machine's time zone, or UTC if it has none."""
-    path = environment.get("TZ", "").lstrip(":") or LOCAL_ZONE
-    name = os.path.realpath(path).rpartition("zoneinfo/")[2] if path.startswith("/") else path
+    name = read_zone_name(environment)
     try:
         find_zone(name)
     except RecurrenceError:
