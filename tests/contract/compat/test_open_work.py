@@ -134,11 +134,11 @@ async def leave_question(service, name):
     await chat.say("!mode plan")
 
 
-async def finish_question(service, name):
+async def finish_question(service, name, about_command):
     """The agent that asked is gone, so only the answer to a new question counts."""
     chat = service.chats[name]
     await chat.sees("It was not approved")
-    await chat.sees("!retry")  # with `auto_continue`, the command behind it does not run
+    await chat.sees(about_command)  # with `auto_continue`, the command behind it does not run
     decisions = service.work / "decisions"
     assert not decisions.exists() or "allow" not in decisions.read_text()
 
@@ -187,7 +187,7 @@ async def leave_work_of_the_release(service):
 
 
 async def finish_work_of_the_release(service):
-    await finish_question(service, "upgraded")
+    await finish_question(service, "upgraded", "- `!mode plan`")
     desk = service.chats["desk"]
     assert not await desk.count("wren")
     await ask(desk, "!takeback", "Taken back")
@@ -209,7 +209,7 @@ async def leave_current_work(service):
 
 
 async def finish_current_work(service):
-    await finish_question(service, "rolled back")
+    await finish_question(service, "rolled back", "I did not run this message")
     chats = service.chats
     assert not await chats["desk"].count("finch")
     await service.close_terminal("The conversation is back in its chat")

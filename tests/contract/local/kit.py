@@ -5,6 +5,7 @@ import json
 import os
 import pty
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -114,10 +115,10 @@ class Shell:
 
     def _read_trace(self, output):
         """A notice hides its cause, so run the `corral trace` that is printed with it."""
-        command = re.search(r"corral (trace .*)", output)
+        command = re.search(r"^details: \S+ (trace .*)", output, re.MULTILINE)
         if not command:
             return ""
-        with self.start(*command[1].split()) as trace:
+        with self.start(*shlex.split(command[1])) as trace:
             return "".join(trace.communicate(timeout=WAIT_S))
 
     def say(self, *words):

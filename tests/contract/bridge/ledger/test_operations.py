@@ -9,7 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import prometheus_client  # noqa: F401  its import reads files, which must not happen on the loopfrom types import SimpleNamespace
+import prometheus_client  # noqa: F401  its import reads files, which must not happen on the loop
 import pytest
 
 from corral.bridge import ids
@@ -231,12 +231,23 @@ async def test_the_pool_opens_one_connection_at_a_time_up_to_its_size(one_target
 
 @pytest.mark.suite("ci")
 async def test_the_watches_of_idle_agents_share_a_connection(one_target):
+    ghosts = [f"agent{number}" for number in range(8)]
+    polling, active = asyncio.Barrier(len(ghosts) + 1), asyncio.Event()
+
     async def list_late(ghost, cursor):
+        await polling.wait()  # the long polls end together
         return []
 
-    agents = SimpleNamespace(list_late=list_late)
-    async with Ledger(one_target, 4) as ledger:
-        await ledger.execute("SELECT")
+    async def card(ghost):
+        await asyncio.Event().wait()
+
+    agents = SimpleNamespace(list_late=list_late, card=card, sends_late_output=lambda _: True)
+    async with Ledger(one_target, len(ghosts)) as ledger:
         watcher = LateWatcher(ledger, agents, Limits(), refusal=None, counts=None)
-        await asyncio.gather(*(watcher._admit_page(ghost) for ghost in "abcd"))
-        assert ledger._pool.get_size() == 1
+        watching = asyncio.create_task(watcher.run(ghosts, active, gateways=ghosts))
+        active.set()
+        for _ in range(3):
+            await polling.wait()
+        watching.cancel()
+        await asyncio.wait([watching])
+        assert ledger._pool.get_size() <= 2  # the check of access at the start may open one
