@@ -5,11 +5,13 @@ import asyncio
 import pytest
 
 from corral.core.wire.chats import Chat
+from corral.core.wire.work import Action
 from corral.runner.handoff.locks import TerminalLocks
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.projects.merges import moves, watch
 from corral.runner.protocol.messages import Go
 from tests.unit.runner.runner_host import WAIT_S
+from tests.unit.runner.turns.test_background_work import CHANNEL, SLEEP, ask, run_call, say
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
 from tests.unit.runner.turns.test_second_task import OVER_SSH, confine
 from tests.unit.runner.turns.test_second_task import server as server  # noqa: PLC0414  a fixture
@@ -297,6 +299,56 @@ async def test_a_merge_that_is_seen_during_a_turn_is_named_in_its_reply(shop, mo
     assert MOVED in await shop.runner.say("hello")
 
 
+@pytest.fixture
+def held(monkeypatch):
+    """A queue with an event for each look that has its result. The look ends once that is set."""
+    looks = asyncio.Queue()
+    find_fate = watch.FateFinder.find_fate
+
+    async def hold(*arguments):
+        fate = await find_fate(*arguments)
+        may_end = asyncio.Event()
+        looks.put_nowait(may_end)
+        await may_end.wait()
+        return fate
+
+    monkeypatch.setattr(watch.FateFinder, "find_fate", hold)
+    return looks
+
+
+@CI
+async def test_a_merge_that_is_seen_after_a_later_push_is_still_named(shop, monkeypatch, held):
+    monkeypatch.setattr(watch, "POLLS_MAX", 0)
+    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+    await push_work(shop)
+    review(shop, f"{SQUASH}; {DELETE}")
+    monkeypatch.setattr(watch, "POLLS_MAX", 60)
+    assert "pushed branch" not in await shop.runner.say("hello")
+    slow_look = await asyncio.wait_for(held.get(), WAIT_S)
+    shop.run(f"{LATER}; {PUSH}")
+    slow_look.set()
+    (await asyncio.wait_for(held.get(), WAIT_S)).set()
+    await asyncio.wait_for(held.get(), WAIT_S)  # so the look at the later push has ended
+    news = "merged into origin/main and deleted. The clone keeps its base, because it has pushed"
+    assert (await shop.runner.say("show prompt")).count(news) == 2
+    assert "pushed branch" not in await shop.runner.say("show prompt")
+
+
+@CI
+async def test_a_poll_from_before_the_merge_does_not_replace_a_requests_look(
+    shop, monkeypatch, held
+):
+    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+    await shop.open(PLAIN)
+    await shop.runner.say(f"sh {WORK}; {PUSH}\nhello")
+    await asyncio.wait_for(held.get(), WAIT_S)
+    review(shop, SQUASH)
+    turn = asyncio.create_task(shop.runner.say("pause\nhello"))
+    (await asyncio.wait_for(held.get(), WAIT_S)).set()
+    shop.runner.resume_agent()
+    assert "this request had already begun" in await turn
+
+
 async def test_a_remote_that_hangs_only_delays_the_start(shop, monkeypatch):
     monkeypatch.setattr(watch, "START_DELAY_MAX_S", 0.3)
     await push_work(shop)
@@ -316,6 +368,20 @@ async def test_a_clone_that_is_in_use_stays(shop, monkeypatch, seen, user):
     await asyncio.wait_for(seen.wait(), WAIT_S)
     assert "is using it" in await shop.runner.say("hello")
     assert not (shop.clone / "other").exists()
+
+
+@CI
+async def test_the_clone_moves_once_its_background_work_is_stopped(shop, monkeypatch, seen):
+    monkeypatch.setattr(watch, "POLL_INTERVAL_S", 0.05)
+    await shop.start(PLAIN)
+    await shop.enter(channel=CHANNEL)
+    await say(shop.runner, f"sh {WORK}; {PUSH}\n{run_call('serve', SLEEP)}")
+    review(shop, SQUASH)
+    await asyncio.wait_for(seen.wait(), WAIT_S)
+    assert "is using it" in await say(shop.runner, "hello")
+    assert await ask(shop.runner, Action.STOP) == [("command", "serve", "ended")]
+    assert MOVED in await say(shop.runner, "hello")
+    assert_on_base(shop)
 
 
 @pytest.mark.parametrize("edit", ["", pytest.param("echo mine >file", marks=QUICK)])

@@ -36,6 +36,7 @@ _AFTER_STAY = (
     "Further commits on that branch reach no open pull request. Put new work on top of the latest "
     "base, and discard nothing unless the user asks you to."
 )
+_PUSHED_AGAIN = "it has pushed later commits"
 _DAMAGED = "Git failed while it moved the clone to the new base, so check `git status`."
 
 _log = logs.get("cowboy.runner")
@@ -105,6 +106,7 @@ class MergeWatch:
         if self._state.push:
             self._remember(self._state._replace(task=request.origin.task))
         if is_warm:
+            self._cancel_looks()  # a poll may have asked just before the merge
             self._start_look()
         return self._state.for_chat
 
@@ -169,6 +171,7 @@ class MergeWatch:
                 bases = branches.list_bases(self._base_branch)
                 push = branches.find_push(self._clone, self.read_branch(), bases, self._state.push)
                 self._remember(self._state._replace(push=push))
+                self._report_overtaken(push)
                 self._fate = await self._finder.find_fate(branches, push, bases) if push else None
         except _ERRORS as error:  # git's own words may contain a secret
             _log.info("merge_check_failed", path=str(self._clone.root), error=type(error).__name__)
@@ -188,7 +191,7 @@ class MergeWatch:
             return
         branches = await read_branches(clone)
         if branches.remote.get(fate.push.name, fate.push.commit) != fate.push.commit:
-            self._report_stay(fate, "it has pushed later commits")
+            self._report_stay(fate, _PUSHED_AGAIN)
             return
         self._store(self._state._replace(may_hold_locks=True))
         await moves.update_refs(clone, fate)
@@ -248,6 +251,12 @@ class MergeWatch:
             news = f"{_describe_fate(fate)} The clone keeps its base, because {reason}."
             state = self._state._replace(told=(*self._state.told, key)[-TOLD_MAX:])
             self._remember(_add_news(state, news, _AFTER_STAY))
+
+    def _report_overtaken(self, push: Push | None) -> None:
+        """A later push to the same branch hides its merge from all further looks."""
+        fate = self._fate
+        if fate and push and push.name == fate.push.name and push.commit != fate.push.commit:
+            self._report_stay(fate, _PUSHED_AGAIN)
 
     def _identify(self, push: Push) -> str:
         """The conversation that takes over the clone after `!new` is told too."""
