@@ -6,6 +6,7 @@ import shlex
 import shutil
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -124,11 +125,15 @@ class WorkChain(ChainStack):
         """Kill the lab's processes that have this argument, and return whether there was one."""
         victims = []
         for pid in self.lab.processes():
-            words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+            try:
+                words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+            except (FileNotFoundError, ProcessLookupError):  # a job's short command has ended
+                continue
             if any(word.endswith(argument) for word in words) and b"--unshare-pid" not in words:
                 victims.append(pid)
         for pid in victims:
-            os.kill(pid, signal.SIGKILL)
+            with suppress(ProcessLookupError):  # it ended with an earlier victim
+                os.kill(pid, signal.SIGKILL)
         return bool(victims)
 
     async def kill_part(self, victim):
