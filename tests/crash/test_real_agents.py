@@ -235,6 +235,11 @@ def call(tool, **arguments):
     return f"CALL{{{{{tool} {json.dumps(arguments, indent=1)} }}}}"
 
 
+def propose_plan(text):
+    """Claude's permission request has the plan only if the model has written it to its file."""
+    return f"{call('Write', file_path='@PLAN', content=text)} NEXT {call('ExitPlanMode')}"
+
+
 async def approve_all(chat, reply):
     while reply.outcome == "input_required":
         reply = await chat.answer(reply, "yes")
@@ -315,7 +320,7 @@ async def test_questions_and_plans(lab, agent):
         await house.start()
         chat = AgentChannel(house)
         ask = call("AskUserQuestion", questions=[asked])
-        plan = call("ExitPlanMode", plan="# Plan\n\n1. Ship")
+        plan = propose_plan("# Plan\n\n1. Ship")
         if agent == "codex":
             assert (await chat.say("/plan")).outcome == "completed"
             ask = call("request_user_input", questions=[asked | {"id": "env"}])

@@ -7,7 +7,14 @@ import pytest
 from corral.local.stack.bridge import ghost_of
 from tests.contract.agents import AgentChannel, house_with
 from tests.crash.test_chain_acp import Room
-from tests.crash.test_real_agents import CLAUDES, call, lab, runner_for, share_channels
+from tests.crash.test_real_agents import (
+    CLAUDES,
+    call,
+    lab,
+    propose_plan,
+    runner_for,
+    share_channels,
+)
 from tests.crash.test_real_late import LateChain
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import AGENT
@@ -57,7 +64,7 @@ async def test_a_plan_is_carried_out_in_the_chosen_mode(lab, agent):
     work.mkdir()
     async with open_chat(lab, agent, modes=["plan", mode], working_directory=str(work)) as chat:
         await chat.say("!mode plan")
-        plan = call("ExitPlanMode", plan="# Plan")
+        plan = propose_plan("# Plan")
         write = call("Write", file_path=str(work / "a.txt"), content="x")
         if agent == "gemini":
             await chat.say(call("write_file", file_path="ship.md", content="# Plan"))

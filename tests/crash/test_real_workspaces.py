@@ -12,6 +12,7 @@ from tests.crash.test_real_agents import (
     EVERY,
     approve_all,
     call,
+    propose_plan,
     runner_for,
     share_channels,
 )
@@ -244,7 +245,7 @@ async def test_another_member_cannot_approve_a_way_out_of_plan_mode(start):
     house, _ = await start("claude")
     chat = AgentChannel(house, place="room", group=True)
     await chat.say("!mode plan")
-    plan = call("ExitPlanMode", plan="# Plan\n\n1. Ship")
+    plan = propose_plan("# Plan\n\n1. Ship")
     reply = await chat.say(plan, sender="bob")
     assert reply.outcome == "completed"
     assert b"1. Ship\n\n(Only ann, who set this mode" in reply.content

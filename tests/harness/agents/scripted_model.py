@@ -53,7 +53,10 @@ HOLD_MAX_S = 600
 USAGE = {"input_tokens": 1, "output_tokens": 1}
 SHELL_TOOLS = ("Bash", "bash", "run_shell_command")
 WAKE_IDS = {"@MESSAGE": r"tamq ack ([0-9a-f-]{32,})", "@TURN": r"cowboy reply ([^@\s]\S*)"}
-JOB_ID = r"(?:background with ID: |sessions>running )(\w+)"  # the latest is `@JOB` in a `CALL`
+CALL_VALUES = {  # in a `CALL`, each name stands for the latest match in the request
+    "@JOB": r"(?:background with ID: |sessions>running )(\w+)",
+    "@PLAN": r"\s(/\S+/plans/[\w-]+\.md)",
+}
 SEARCH_ID = "search"  # starts the id of a `ToolSearch` that the prompt did not ask for
 NESTED_CALL = """
 const names = ALL_TOOLS.map(tool => tool.name).sort((a, b) => a.length - b.length);
@@ -162,8 +165,9 @@ def call_tool(suffix, arguments, body):
 def tool_call(prompt, body):
     if call := argument("CALL", prompt):
         suffix, _, arguments = call.partition(" ")
-        if found := re.findall(JOB_ID, json.dumps(body)):
-            arguments = arguments.replace("@JOB", found[-1])
+        for name, pattern in CALL_VALUES.items():
+            if name in arguments and (found := re.findall(pattern, json.dumps(body))):
+                arguments = arguments.replace(name, found[-1])
         return call_tool(suffix, json.loads(arguments), body)
     command = argument("RUN", prompt)
     if command is None:
