@@ -97,10 +97,10 @@ async def test_tasks_survive_outages_of_each_service(house: House, tmp_path: Pat
 
 
 async def test_a_reply_is_read_after_a_gateway_restart(house: House, tmp_path: Path) -> None:
-    await house.start()
     async with carried(house, tmp_path) as gateway:
         task = await gateway.send(ANN, Send("m", "hello"))
         await until_async(lambda: passed_on(gateway, task), WAIT_S, "the message to be passed on")
+    await house.start()  # only now, so that the first gateway cannot read the reply
     await until_async(lambda: house.outbox(SOURCE), WAIT_S, "the answer")
     async with carried(house, tmp_path) as gateway:
         assert (await rested(gateway, task)).text == "hello"
@@ -341,10 +341,12 @@ async def test_cancel_reaches_the_agent(house: House, tmp_path: Path) -> None:
         await until_async(lambda: passed_on(gateway, task), WAIT_S, "the message to be passed on")
         assert (await gateway.cancel(ANN, task.task_id)).state is State.CANCELED
 
-        async def told() -> bool:
-            return any(one.outcome == "cancel_applied" for one in await house.outbox(SOURCE))
+        async def is_applied() -> bool:  # the gateway trims the outbox as it reads
+            query = "SELECT outcome FROM turns WHERE closed ORDER BY id"
+            outcomes = await asyncio.to_thread(house.ledger_rows, query)
+            return outcomes == [("cancelled",), ("cancel_applied",)]
 
-        await until_async(told, WAIT_S, "the agent's side to apply the cancel")
+        await until_async(is_applied, WAIT_S, "the agent's side to apply the cancel")
         assert (await gateway.get(ANN, task.task_id)).state is State.CANCELED
 
 
