@@ -169,6 +169,17 @@ def test_a_terminals_branch_of_a_claude_session_is_found(tmp_path, added, found)
     assert (visit and visit[:2]) == found
 
 
+@pytest.mark.parametrize("writer", ["cli", "sdk-ts"])
+@pytest.mark.parametrize("last_type", ["assistant", "attachment"])
+def test_a_large_last_entry_does_not_hide_a_terminals_turn(tmp_path, writer, last_type):
+    entries = [
+        {"type": "user", "entrypoint": writer},
+        {"type": last_type, "entrypoint": writer, "message": "x" * 100_000},
+    ]
+    write(tmp_path / "session", "\n".join(map(json.dumps, entries)))
+    assert Claude().ends_in_terminal(tmp_path / "session") == (writer == "cli")
+
+
 def test_a_handoff_finds_the_deployment_of_a_folder_above_but_no_planted_one(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(lookup, "find_service", lambda: None)

@@ -8,15 +8,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.shapes import as_object
-from corral.runner.vendors.session_files import Visit, read_entries
+from corral.runner.vendors.session_files import READ_MAX_BYTES, TAIL_BYTES, Visit, read_entries
 
 _TERMINALS: Final = ("cli", "sdk-cli", "claude-vscode", "claude-desktop")
 _HISTORY_MAX_BYTES: Final = 1024**3
 
 
 def ends_in_terminal(path: Path) -> bool:
-    messages = list(filter(_is_message, read_entries(path, tail=True)))
-    return bool(messages) and _is_terminals(messages[-1])
+    for max_bytes in (TAIL_BYTES, READ_MAX_BYTES):  # one entry can fill the shorter tail
+        messages = list(filter(_is_message, read_entries(path, tail=True, max_bytes=max_bytes)))
+        if messages:
+            return _is_terminals(messages[-1])
+    return False
 
 
 def read_last_reply(path: Path) -> str:

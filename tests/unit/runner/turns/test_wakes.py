@@ -184,3 +184,21 @@ async def test_a_stop_cannot_wake_claude_and_the_end_of_spared_work_is_still_tol
     await until_true(lambda: not is_alive(program), WAIT_S, "the program's end")
     await end(server)
     assert await read_late(runner) == ENDED
+
+
+@pytest.mark.parametrize(
+    ("steps", "has_ended", "is_reloaded"),
+    [(SLEEP, True, True), (SLEEP, False, False), (run_call("job", SLEEP, MOVED), True, False)],
+    ids=["ended-helper", "running-helper", "owed-report"],
+)
+async def test_only_work_or_its_report_keeps_a_terminals_turns_from_being_loaded(
+    runner, monkeypatch, steps, has_ended, is_reloaded
+):
+    await start(runner, command=CLAUDE)
+    agent_pid = await say(runner, "sh echo $PPID")
+    pid = await say(runner, steps)
+    if has_ended:
+        await end(pid)
+    monkeypatch.setattr(Session, "ends_in_terminal", lambda _: True)
+    reply = await say(runner, "sh echo $PPID")
+    assert (int(reply.split()[-1]) != int(agent_pid)) == is_reloaded

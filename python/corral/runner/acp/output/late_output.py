@@ -290,6 +290,15 @@ class LateOutput:
             self._reserved = None
         self._spool.add(self._build_event(turn, result), replaced)
 
+    def has_open_work(self) -> bool:
+        """Like `working`, without the time to react to a process on which no report is owed."""
+        if not self.working:
+            return False
+        account = self._account
+        account.scan(math.inf)
+        is_writing = self._began_s is not None
+        return is_writing or bool(account.list_unreported()) or self._has_work_to_lose
+
     def would_interrupt(self, *, exited: bool) -> bool:
         """Whether the agent's end loses work. If it has exited, its commands were killed too."""
         account = self._account
