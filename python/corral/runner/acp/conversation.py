@@ -189,14 +189,14 @@ class Conversation:
 
     def is_outdated(self) -> bool:
         """Whether a new process would get another directory or sandbox, variables or servers."""
-        if self.has_died() or self.connection.directory_id != self.workplace.identify_directory():
+        if self.has_died():
+            return True
+        if self.connection.directory_id != self.workplace.identify_directory():
             return True
         if self.late.has_open_work() or self.current.is_uncollected:
             return False  # the rest is not worth losing work
         if self.session.ends_in_terminal() and not self.account.has_work():
             return True
-        if self.late.working:  # the model may still need the note that its work has ended
-            return False
         if self._failures or (self.processes.has_ended_server and self.connection.can_restore):
             return not self.account.has_work()
         if self.connection.has_outdated_sandbox() or self.connection.script.is_outdated():

@@ -101,7 +101,7 @@ class Waker:
         self, ended: list[Item], request: PrepareRequest | None, remark: str = ""
     ) -> None:
         sentence = describe_endings(ended)
-        self._conversation.workplace.add_note(NOTE.format(ended=sentence))
+        self._conversation.workplace.keep_note(NOTE.format(ended=sentence))
         self._late.post_ending(f"{sentence} {remark}".strip(), request)
 
     def _start_wake(self, ended: list[Item], request: PrepareRequest) -> None:

@@ -12,6 +12,7 @@ from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.questions import unanswered
 from corral.runner.acp.tools import mcp
 from corral.runner.acp.uploads import Uploads
+from corral.runner.acp.work import pending_notes
 from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress
 from corral.runner.projects import environment_script, rights
@@ -294,6 +295,13 @@ class Workplace:
     def add_note(self, note: str) -> None:
         self._introduction.append(note)
 
+    def keep_note(self, note: str) -> None:
+        """Like `add_note`, for news that the session's next process must get if this one ends."""
+        try:
+            pending_notes.store_note(self.channel, note)
+        except OSError:
+            self.add_note(note)
+
     def take_notes(self) -> str:
         """Return what the agent must be told before its next prompt, if anything."""
         self._clear_description()
@@ -305,6 +313,7 @@ class Workplace:
                 self.channel.remove_records(records.MOVED)
         notes = self._introduction
         self._introduction = []
+        notes += pending_notes.take_notes(self.channel)
         notes += [self.interruptions.take_note(), unanswered.take_note(self.channel)]
         if self._holding is not None and self._holding.news:
             notes.append(_KEPT_FOR_AGENT.format(work=self._holding.news))

@@ -38,7 +38,7 @@ class BackgroundCommand:
         writers = self.list_processes()
         self.item.is_stopped = True
         conversation.account.begin_stop()
-        conversation.workplace.add_note(NOTE)
+        conversation.workplace.keep_note(NOTE)
         for process in writers:
             processes.kill(process)
         conversation.late.post_stop(self.item, reason)
@@ -75,7 +75,7 @@ class AgentWork:
             is_first_stop = not run.ending
             run.end_at_limit(reason)
             if is_first_stop and conversation.account.list_background():
-                conversation.workplace.add_note(NOTE)
+                conversation.workplace.keep_note(NOTE)
                 self._kill_commands()
                 return
         elif conversation.question is not None:

@@ -52,6 +52,7 @@ USAGE: Final = Record[dict[str, float | str | dict[str, float]]]("usage")  # tok
 FILES: Final = Record[Files]("files")
 START: Final = Record[Start]("start")
 WORK: Final = Record[Work]("work")
+WORK_NOTES: Final = Record[dict[str, list[str]]]("work-notes")  # `notes` for the next prompt
 UNANSWERED: Final = Record[dict[str, str]]("unanswered")  # `reason`
 INTERRUPTED: Final = Record[Mapping[str, Sequence[tuple[int, str]]]]("interrupted")  # `lists`
 UNFINISHED: Final = Record[dict[str, str]]("unfinished")  # `task`: that of the latest prompt
@@ -64,7 +65,7 @@ MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until a prom
 # These end with the session, whose id goes first.
 OF_SESSION: Final = (
     *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED, UNFINISHED),
-    *(RETRY_NOTES, RETRY_AFTER, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED),
+    *(RETRY_NOTES, RETRY_AFTER, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED, WORK_NOTES),
 )
 
 PROJECT: Final = Record[Project]("project")

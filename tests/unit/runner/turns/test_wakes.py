@@ -1,9 +1,11 @@
 """When work that has outlived its reply ends, the agent gets one turn or the person one notice."""
 
+import errno
 import json
 import os
 import shutil
 import signal
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +16,7 @@ from corral.runner.acp import pool, waker
 from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.work import account, endings
 from corral.runner.protocol.messages import CHANNEL_BUSY, Late
+from corral.runner.storage.directories import Channel
 from corral.runner.vendors import codex_work
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_background_work import (
@@ -202,3 +205,35 @@ async def test_only_work_or_its_report_keeps_a_terminals_turns_from_being_loaded
     monkeypatch.setattr(Session, "ends_in_terminal", lambda _: True)
     reply = await say(runner, "sh echo $PPID")
     assert (int(reply.split()[-1]) != int(agent_pid)) == is_reloaded
+
+
+@pytest.mark.parametrize("cause", ["terminal", "restart"])
+async def test_a_new_process_is_told_once_of_work_that_ended_before_it(runner, monkeypatch, cause):
+    await start(runner, auto_continue=False)
+    await end(await say(runner, JOB))
+    assert await read_late(runner) == ENDED
+    if cause == "terminal":
+        monkeypatch.setattr(Session, "ends_in_terminal", lambda _: True)
+    else:
+        runner.channels = shutil.copytree(runner.channels, runner.folder / "after-kill")
+        await start(runner, auto_continue=False)
+    assert (await say(runner, "show prompt")).count(ENDED) == 1
+    assert ENDED not in await say(runner, "show prompt")
+
+
+async def test_a_cleared_session_is_not_told_of_the_earlier_ones_work(runner):
+    await start(runner, auto_continue=False)
+    await end(await say(runner, JOB))
+    assert await read_late(runner) == ENDED
+    await say(runner, "/clear")
+    assert ENDED not in await say(runner, "show prompt")
+
+
+async def test_the_model_is_told_of_ended_work_although_the_disk_is_full(runner, monkeypatch):
+    await start(runner, auto_continue=False)
+    pid = await say(runner, JOB)
+    with monkeypatch.context() as patch:
+        patch.setattr(Channel, "write_record", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        await end(pid)
+        assert await read_late(runner) == ENDED
+    assert ENDED in await say(runner, "show prompt")
