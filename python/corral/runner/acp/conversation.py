@@ -8,26 +8,19 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from corral.core.chat.commands import NOT_RUN
-from corral.core.crashpoints import crashpoint
 from corral.core.failures import texts
 from corral.core.failures.kinds import Kind, Leftover, is_model_error
-from corral.core.wire.work import WorkKind
-from corral.runner import crashpoints
-from corral.runner.acp import errors
 from corral.runner.acp.agent_requests import Responder
 from corral.runner.acp.connection import Connection
-from corral.runner.acp.content import explain_unheard_audio, is_slash_command
-from corral.runner.acp.output import late_output, retry_notes
+from corral.runner.acp.output import late_output
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt, State
+from corral.runner.acp.prompt_driver import CORRECTION_LOST, PromptDriver
 from corral.runner.acp.questions.approvals import Permission
 from corral.runner.acp.questions.forms import Form
 from corral.runner.acp.questions.open_questions import Question, Questions, is_async
-from corral.runner.acp.session.command_handlers import run_calls
 from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.session.plan_modes import PlanModes
-from corral.runner.acp.shared_commands import CommandGuard
 from corral.runner.acp.start_queue import StartQueue
 from corral.runner.acp.stopper import Stopper
 from corral.runner.acp.tools import mcp
@@ -48,7 +41,6 @@ from corral.runner.storage.spool import Spool
 from corral.runner.supervision.agent_process import AgentProcess
 from corral.runner.supervision.launcher import Launcher
 from corral.runner.tasks import report_errors
-from corral.runner.vendors.work_signs import read_goal_command
 
 if TYPE_CHECKING:
     from corral.runner.acp.host_access import HostAccess
@@ -56,13 +48,12 @@ if TYPE_CHECKING:
 CANCEL_GRACE_S = 3.0
 COST_DELAY_MAX_S = 1.0  # for an agent that reports a cancelled prompt's cost after its response
 DENIAL_SETTLE_S = 0.1  # for the agent to read a denial before the cancel that follows it
-CORRECTION_LOST = "The work was interrupted, so your correction may not have reached the agent."
-GOAL_REFUSED = "The goal ends here, because this agent's source has no `late_output`."
 
 
 class Conversation:
-    """`current` is the latest prompt. It outlives the turn that sent it while a question is open.
+    """One channel's session with an agent process.
 
+    `current` is the latest prompt. It outlives the turn that sent it while a question is open.
     `changed` is set whenever the prompt may need its turn's attention. `on_exit` is called when
     the agent exits, and `on_activity` when it writes or asks without a prompt.
     """
@@ -105,22 +96,22 @@ class Conversation:
         self.late = late_output.LateOutput(
             plan, spool, self._new_transcript, self.take_cost_micros, self.account
         )
-        self._hosts: HostAccess | None = None
+        hosts: HostAccess | None = None
         if launcher.network:
             from corral.runner.acp import host_access
 
-            self._hosts = host_access.HostAccess(
+            hosts = host_access.HostAccess(
                 launcher.network, plan, channel, self.questions, self.secrets
             )
-            self.session.own_servers.append(self._hosts.describe_server())
-            self.late.complete_message = self._hosts.name_refusals
+            self.session.own_servers.append(hosts.describe_server())
+            self.late.complete_message = hosts.name_refusals
         self.stopper = Stopper(self.connection, self.session, self.account)
         self.waker = Waker(self)
         self._router = UpdateRouter(self, self._plan_modes, partial(on_activity, self))
+        self._driver = PromptDriver(self, plan, self._plan_modes, hosts)
         self.channel_name: bytes | None = None  # as its producer knows it
         self.has_only_commands = False  # its program was ended
         self._is_stop_wanted = False  # so its end needs no notice
-        self._failures = 0  # of consecutive prompts
         self.changed = asyncio.Event()
         self.closing: asyncio.Task[None] | None = None
 
@@ -197,7 +188,8 @@ class Conversation:
             return False  # the rest is not worth losing work
         if self.session.ends_in_terminal() and not self.account.has_work():
             return True
-        if self._failures or (self.processes.has_ended_server and self.connection.can_restore):
+        has_lost_server = self.processes.has_ended_server and self.connection.can_restore
+        if self._driver.failures or has_lost_server:
             return not self.account.has_work()
         if self.connection.has_outdated_sandbox() or self.connection.script.is_outdated():
             return True
@@ -214,7 +206,7 @@ class Conversation:
             return False
         kind = error.failure.kind
         may_need_restart = kind == Kind.LOGIN or not is_model_error(kind)
-        return (self._failures == 1 or not may_need_restart) and self.account.has_work()
+        return (self._driver.failures == 1 or not may_need_restart) and self.account.has_work()
 
     def take_cost_micros(self) -> int:
         return self.session.settings.take_cost_micros()
@@ -245,7 +237,7 @@ class Conversation:
             transcript.note(CORRECTION_LOST)
         self.processes.begin_request()
         self.current = Prompt(transcript, request.sender, request.origin, turn=request.turn)
-        self.current.task = report_errors(asyncio.create_task(self._run_prompt(request, room)))
+        self._driver.start_prompt(request, room)
 
     async def connect(self, request: PrepareRequest) -> None:
         """Start the agent, without a session."""
@@ -312,7 +304,7 @@ class Conversation:
             prompt.transcript.add_paragraph("")
             self.current = Prompt(prompt.transcript, request.sender, request.origin)
             self.current.schedule_context = prompt.schedule_context
-            self.current.task = report_errors(asyncio.create_task(self._run_prompt(request, room)))
+            self._driver.start_prompt(request, room)
 
     async def redirect(self, request: PrepareRequest) -> None:
         """After a denial, end the prompt and send the person's words as the next one."""
@@ -376,6 +368,10 @@ class Conversation:
             async with asyncio.timeout(CANCEL_GRACE_S):
                 await self._send_cancel()
         self.questions.cancel_pending()
+
+    async def _send_cancel(self) -> None:
+        if self.current.is_running:
+            await self.connection.cancel_turn(self.session.id)
 
     def list_leftovers(self) -> list[Leftover]:
         return self.stopper.list_leftovers(self.current, is_closed=self.closing is not None)
@@ -471,199 +467,6 @@ class Conversation:
         if not self.has_only_commands:  # the channel may have a new process by now
             self.schedules.close()
             self.workplace.uploads.remove_empty_directories()
-
-    # ------------------------------------------------------------ requests to the agent
-
-    async def _run_prompt(
-        self, request: PrepareRequest, room: Callable[[], Awaitable[None]]
-    ) -> None:
-        prompt = self.current
-        try:
-            if await self._prepare_request(request, room):
-                prompt.result = await self._send_request(request)
-            else:
-                prompt.result = "end_turn"
-        except AgentError as error:
-            is_sandboxed = self.connection.is_sandboxed
-            prompt.result = errors.adapt_to_sandbox(error) if is_sandboxed else error
-        except ConnectionError:
-            prompt.result = AgentError(RunOutcome.EXIT_NONZERO)
-        except OSError as error:
-            outcome = RunOutcome.AGENT_ERROR if prompt.is_running else RunOutcome.START_FAILED
-            prompt.result = AgentError(outcome, error.strerror or "", str(error))
-        finally:
-            self._end_prompt()
-            self.changed.set()
-
-    def _end_prompt(self) -> None:
-        prompt = self.current
-        if self._hosts is not None and prompt.is_running:
-            self._hosts.end_request(prompt.transcript)
-        self.workplace.end_request(prompt)
-        if prompt.is_running and self.closing is None:
-            self.late.end_prompt(prompt.transcript)
-        # An agent may also report `cancelled` when it stops at a denial, which is a regular end.
-        was_aborted = prompt.is_cancelled or (prompt.result == "cancelled" and not prompt.denied)
-        self.work.end_prompt(finished=prompt.has_stop_reason and not was_aborted)
-        if isinstance(prompt.result, AgentError):
-            self._failures += 1
-            self.late.has_failed = True
-            self.late.held_failure = None  # the request's own notice says enough
-        elif prompt.is_running:
-            self._failures = 0
-        prompt.mark_ended()
-        self.report_activity()
-        self._settle_open_requests(prompt)
-
-    def _settle_open_requests(self, prompt: Prompt) -> None:
-        """Cancel an ended prompt's requests, except async forms and those of background work."""
-        question = self.question
-        if prompt.is_cancelled or not prompt.has_stop_reason:
-            self.questions.cancel_pending()
-        elif prompt.result == "end_turn" and self.questions.list_async():
-            self.questions.cancel_pending(keep_async=True)
-            if self.late.enabled and question is not None and is_async(question.permission):
-                self.late.post_transcript(self.take_transcript())
-        elif not self.late.enabled:
-            self.questions.cancel_pending()
-        elif question is None:
-            return  # the pool asks any open request as late output
-        elif question.permission.outlives_prompt and not question.permission.allowed.done():
-            question.late = True
-            self.post_reply_late()
-        else:
-            self.questions.cancel_pending()
-
-    async def _prepare_request(
-        self, request: PrepareRequest, room: Callable[[], Awaitable[None]]
-    ) -> bool:
-        """Run the request's commands, and return whether it has a prompt for the started agent."""
-        order = request.order
-        settings = self.session.settings
-        transcript = self.prompt_transcript
-        await self._plan_modes.settle()
-        settings.set_sender(request)
-        if not await self.workplace.apply_order(request, transcript, room, settings.locks.lift):
-            return False
-        if order.needs_process or not order.calls:
-            await self.workplace.follow_merge(request, transcript, is_warm=True)
-            if self.connection.process is None:
-                await room()
-                await self._start_agent(request)
-            await self.session.enforce_mode(transcript)
-        if order.calls:
-            reply = await run_calls(settings, order.calls)
-            transcript.add_paragraph(reply.text)
-            transcript.settings_reply = reply.text
-            if order.needs_process:  # the model decides whether there is an automatic mode
-                await self.session.enforce_mode(transcript)
-            if not order.text:
-                return False
-            if not reply.has_succeeded:
-                transcript.add_paragraph(NOT_RUN)
-                return False
-        accepted = self.connection.read_capabilities("promptCapabilities")
-        remark, has_more = explain_unheard_audio(request, accepted, self._plan.voice)
-        if remark:
-            transcript.add_remark(remark)
-        return has_more
-
-    async def _start_agent(self, request: PrepareRequest) -> None:
-        await self.workplace.prepare_start(request, self.prompt_transcript)
-        for note in self.record.load():
-            self.workplace.add_note(note)
-        if self.record.are_timers_off:
-            self.connection.has_timers = False
-        chat = request.origin
-        if chat.place and not chat.group and self.workplace.channel.session_id() is None:
-            self.session.settings.locks.lift()  # in a direct chat, `!new` was the sender's own
-        self.session.settings.restore_usage()
-        await self.connect(request)
-        self.connection.script.report(self.prompt_transcript, self.secrets)
-        await self.session.open(self.schedules, self.prompt_transcript)
-
-    async def _send_request(self, request: PrepareRequest) -> str:
-        """Send the prompt and any follow-ups, and return the last stop reason."""
-        prompt = self.current
-        text = request.order.text
-        await self.session.settings.leave_unchosen_model(self.workplace.directory)
-        self._watch_background(request)
-        await self.session.commands.wait_for_list(text)
-        text = self.session.commands.escape_sentence(text, self.connection.vendor.name)
-        selectors = self.session.settings.selectors
-        guard = CommandGuard(self.connection, selectors, self.questions, self.work, self.secrets)
-        if not await guard.admit(prompt, text):
-            if prompt.follow_up is None:
-                return "cancelled" if prompt.is_cancelled else "end_turn"
-            request = prompt.follow_up  # the words of the denial
-            text = request.prompt
-            prompt.follow_up = None
-        await self.waker.cancel()
-        await self.late.wait_until_silent()
-        if prompt.is_cancelled:
-            return "cancelled"
-        prompt.set_expectations(self.connection.vendor, is_command=is_slash_command(text))
-        self._begin_prompt(prompt, request)
-        if self.connection.vendor.has_goals:
-            self.account.apply(read_goal_command(text.decode(errors="replace")))
-        stop_reason = await self._exchange_prompts(prompt, request, text)
-        if self.account.list_items(WorkKind.SUBAGENT) and self.has_died():
-            # An adapter that holds its response for a subagent still sends it then.
-            self.connection.kill_adapter()
-            raise ConnectionError
-        if not self.late.enabled and await self.stopper.end_unseen_goal():
-            self._add_note(GOAL_REFUSED)
-        return stop_reason
-
-    def _watch_background(self, request: PrepareRequest) -> None:
-        """Before the first prompt, record the agent's own processes. Later ones may be commands."""
-        if self._plan.late_output and not self.late.enabled:
-            self.late.start(None, self.connection.vendor.name, request)
-        if self.agent_process is not None and not self.processes.is_attached:
-            list_processes = self.connection.list_processes
-            self.processes.attach(list_processes)
-            argument = self.connection.vendor.program_argument
-            self.connection.program.attach(list_processes, argument, self.session.id)
-
-    def _begin_prompt(self, prompt: Prompt, request: PrepareRequest) -> None:
-        """Count the agent's output, processes and tool calls as this prompt's from now on."""
-        self.late.flush()
-        self.record.is_open = True
-        retry_notes.store_unseen(self.workplace.channel, prompt.transcript)
-        self.late.begin_prompt(request.sender, request.origin.task)
-        self.stopper.allow_tools()
-        self.waker.begin_prompt(request)
-        may_continue = self._plan.auto_continue and self.connection.vendor.keeps_interrupted_calls
-        self.work.begin_prompt(self.workplace.interruptions, may_continue=may_continue)
-        if self._plan.schedule_tool:
-            prompt.schedule_context = request.schedule_context or prompt.schedule_context
-            self.schedules.open(prompt.schedule_context)
-
-    async def _exchange_prompts(self, prompt: Prompt, request: PrepareRequest, text: bytes) -> str:
-        """Send the text, and then each follow-up that arrives while the agent works."""
-        while True:
-            prompt.own_cycle = "possible" if self.late.enabled else "none"
-            if self._hosts is not None:
-                self._hosts.accept_requests()
-            stop_reason = await self.session.send_prompt(prompt, request, text)
-            if self._hosts is not None and stop_reason == "end_turn":
-                stop_reason = await self._hosts.follow_up(prompt, request)
-            if prompt.is_steered and stop_reason == "cancelled":
-                prompt.transcript.note(CORRECTION_LOST)
-            prompt.is_steered = False
-            if prompt.follow_up is None:
-                crashpoint(crashpoints.PROMPT_ENDED)
-                return stop_reason
-            request = prompt.follow_up
-            text = request.prompt
-            prompt.follow_up = None
-            prompt.denied = False
-            self.account.expect_turn()
-            prompt.transcript.add_paragraph("")
-
-    async def _send_cancel(self) -> None:
-        if self.current.is_running:
-            await self.connection.cancel_turn(self.session.id)
 
     # ------------------------------------------------------------ requests from the agent
 
