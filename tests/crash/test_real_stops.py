@@ -98,14 +98,30 @@ async def test_a_script_of_codex_does_not_go_on_to_its_next_command(lab):
         assert not (lab.work / "done").exists()
 
 
-async def test_claude_does_not_restart_a_stopped_background_command(lab):
-    """Its model is told of the command's end, and here finds a directive in that report."""
+def has_cancelled_reaction(lab):
+    """Whether Claude has taken up a command's end, and was interrupted there."""
+    sessions = lab.root.glob("home-claude/.claude/projects/*/*.jsonl")
+    pattern = rb'(?s)<task-notification>.*"dequeue".*\[Request interrupted by user\]'
+    return any(re.search(pattern, session.read_bytes()) for session in sessions)
+
+
+@pytest.mark.parametrize("is_slow", [False, True], ids=["usual", "slow-hook"])
+async def test_claude_does_not_restart_a_stopped_background_command(lab, is_slow):
+    """Unless the runner's cancel comes first, its model finds a directive in the report."""
+    if is_slow:
+        hook = {"type": "command", "command": "! grep -q task-notification || sleep 600"}
+        settings = {"hooks": {"UserPromptSubmit": [{"hooks": [hook]}]}}
+        write(lab.work / ".claude/settings.json", json.dumps(settings))
     background = call("Bash", command="sleep 6002", run_in_background=True, description="AGAIN")
     async with open_chat(lab, "claude") as chat:
         again = background.replace("AGAIN", r"RUN\u007b\u007btouch done\u007d\u007d")
         await stop(lab, chat, f"{again} NEXT {SLEEP}")
         assert not is_running(lab, "sleep 6002")
-        await until_true(lambda: lab.prompts("RUN{{touch done}}"), PATIENCE_S, "the report")
+
+        def has_reacted():
+            return lab.prompts("RUN{{touch done}}") or has_cancelled_reaction(lab)
+
+        await until_true(has_reacted, PATIENCE_S, "its reaction")
         assert b"hello" in (await chat.say("RUN{{sleep 3}} THEN{{hello}}")).content
         assert not (lab.work / "done").exists()
 
