@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers import synapse
+from corral.runner.runs import writing_work
 from tests.crash.test_real_homes import NAMES, open_rooms
 from tests.crash.test_real_private_home import run_script
 from tests.crash.test_real_sandbox import NOBODY, open_shell
@@ -20,6 +21,8 @@ MOUNTS = {
     "tmpfs": "mount -n -t tmpfs -o size=400m small disk",
     "ext4": "/sbin/mkfs.ext4 -q image 400m; mount -n -o loop image disk",
 }
+# `yes` alone exits at a full disk, and can get there between two of the runner's readings.
+WRITER = "while true; do yes; done 2>/dev/null"
 
 
 @pytest.mark.parametrize("kind", MOUNTS)
@@ -40,15 +43,18 @@ async def test_a_second_person_is_answered_and_the_first_can_tidy_up(kind, block
             rooms = await open_rooms(lab, from_outside, stack)
             bob = rooms["bob"]
             await asyncio.gather(
-                bob.say("RUN{{yes >log}}", "filling the disk"), rooms["eve"].tell("during")
+                bob.say("RUN{{" + WRITER + " >log}}", "filling the disk"),
+                rooms["eve"].tell("during"),
             )
             assert await rooms["eve"].tell("after") == "during,after"
             await bob.say("RUN{{rm -v log}} THEN{{tidied}}", "tidied")
             assert "removed 'log'" in lab.tool_results()[-1]
 
-            job = json.dumps({"command": "sleep 3; yes >/tmp/log", "run_in_background": True})
+            job = json.dumps({"command": f"sleep 3; {WRITER} >/tmp/log", "run_in_background": True})
             await bob.say(f"CALL{{{{Bash {job} }}}} THEN{{{{started}}}}", "started")
             await bob.sees("(?s)background work was stopped.*filling the disk")
             assert await rooms["eve"].tell("last") == "during,after,last"
             assert "filling the disk" in shell.run("doctor", f"--dir={base}", status=1).stdout
+            await bob.say("SAY{{understood}}", "^understood")
+            assert writing_work.NOTE in lab.read_notes("SAY{{understood}}")
             assert process.poll() is None
