@@ -14,7 +14,7 @@ from corral.core.wire.work import Action
 from corral.local.servers.wait import until_true
 from corral.runner.acp import pool, waker
 from corral.runner.acp.session.live_session import Session
-from corral.runner.acp.work import account, endings
+from corral.runner.acp.work import account, endings, pending_notes
 from corral.runner.protocol.messages import CHANNEL_BUSY, Late
 from corral.runner.storage.directories import Channel
 from corral.runner.vendors import codex_work
@@ -237,3 +237,12 @@ async def test_the_model_is_told_of_ended_work_although_the_disk_is_full(runner,
         await end(pid)
         assert await read_late(runner) == ENDED
     assert ENDED in await say(runner, "show prompt")
+
+
+def test_only_the_newest_notes_wait_for_the_prompt_and_none_twice(tmp_path):
+    channel = Channel(tmp_path, "session")
+    channel.create()
+    notes = [f"job {number} ended" for number in range(pending_notes.NOTES_MAX + 2)]
+    for note in [*notes, notes[-1]]:
+        pending_notes.store_note(channel, note)
+    assert pending_notes.take_notes(channel) == notes[2:]
