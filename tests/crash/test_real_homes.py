@@ -19,6 +19,7 @@ from corral.local.stack import trial_room
 from tests.crash.test_real_handoff import SCOUT, open_conversation
 from tests.crash.test_real_private_home import run_script, set_up_account, start_sshd
 from tests.crash.test_real_sandbox import open_shell
+from tests.harness.a2a.peers import accepts
 from tests.harness.agents.lab import ENVIRONMENT, MODEL_URL, AgentLab, home_files, write
 from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start
@@ -80,7 +81,7 @@ async def open_rooms(lab, base, stack):
     socket = lab.root / "synapse.sock"
     relay = lab.command("socat", f"UNIX-LISTEN:{socket},fork", f"TCP:127.0.0.1:{port}")
     lab.callback(lab.enter_context(subprocess.Popen(relay, cwd="/")).kill)
-    until(socket.exists, WAIT_S, "the relay")
+    until(lambda: accepts(socket), WAIT_S, "the relay")
     connector = aiohttp.UnixConnector(str(socket), force_close=True)
     http = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
     rooms = {}

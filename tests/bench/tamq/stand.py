@@ -20,6 +20,7 @@ from corral.tamq.client import Client
 from corral.tamq.errors import TamqError
 from tests.bench.process import Process
 from tests.contract.tamq.terminal.panes import Tmux
+from tests.harness.a2a.peers import accepts
 
 START_S = 60.0
 LOAD_S = 600.0
@@ -139,7 +140,7 @@ class BareStand:
 
     def __enter__(self) -> Self:
         self.server.start()
-        until(self.server.socket.exists, START_S, "the bare server")
+        until(lambda: accepts(self.server.socket), START_S, "the bare server")
         return self
 
     def __exit__(self, *_: object) -> None:
