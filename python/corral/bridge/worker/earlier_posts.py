@@ -28,6 +28,18 @@ async def is_earlier_placeholder(run: JobRun, event_id: str) -> bool:
     return _shows_progress(run, await send_event.fetch_event(run, event_id))
 
 
+async def is_earlier_reply(run: JobRun) -> bool:
+    """Whether the recorded placeholder is really a reply, which has the same id.
+
+    Only an event that still has its id is proof: a redacted or rewritten placeholder has lost it.
+    """
+    event = await send_event.fetch_event(run, run.job.primary_event_id)
+    our_id = as_dict(event, "content").get(messages.OUR_ID)
+    if our_id != send_event.event_txn_id(run, Stage.PRIMARY):
+        return False
+    return not _shows_progress(run, event)
+
+
 def _shows_progress(run: JobRun, event: dict[str, Any]) -> bool:
     """Whether the event is a placeholder or partial output, and not a final reply."""
     content = as_dict(event, "content")

@@ -4,7 +4,7 @@ from typing import Final
 
 from corral.bridge.domain import Reason
 from corral.bridge.matrix.fields import as_dict
-from corral.bridge.worker import preflight, send_event
+from corral.bridge.worker import earlier_posts, preflight, send_event
 from corral.bridge.worker.context import JobRun
 
 _REASONS_OF: Final = {
@@ -56,6 +56,8 @@ async def is_placeholder_left(run: JobRun) -> bool:
     """
     job = run.job
     if not job.edit_event_id or not await follows_questions(run):
+        return False
+    if await earlier_posts.is_earlier_reply(run):
         return False
     result = await send_event.fetch_event(run, job.edit_event_id)
     is_edit = as_dict(result, "content", "m.relates_to").get("rel_type") == "m.replace"

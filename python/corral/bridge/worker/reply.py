@@ -187,6 +187,9 @@ async def _post_first_part(run: JobRun, content: Content) -> bool:
     if recorded_id:
         return True
     await progress.confirm_partial_edit(run)
+    if earlier_id := await _find_reply_to_keep(run, content):
+        await run.lease.record_edit_event(earlier_id)
+        return True
     event_id = await post_message(run, _first_txn_id(run), content)
     crashpoint(crashpoints.EDIT_SENT if job.placeholder else crashpoints.REPLY_SENT)
     if not job.placeholder and await earlier_posts.is_earlier_placeholder(run, event_id):
@@ -198,6 +201,13 @@ async def _post_first_part(run: JobRun, content: Content) -> bool:
         await run.lease.record_primary_event(event_id)
     crashpoint(crashpoints.REPLY)
     return True
+
+
+async def _find_reply_to_keep(run: JobRun, content: Content) -> str | None:
+    """Return a reply from before a restore that `content` would hide. Only an answer may."""
+    if "m.new_content" not in content or run.job.reason is Reason.ANSWERED:
+        return None
+    return run.job.primary_event_id if await earlier_posts.is_earlier_reply(run) else None
 
 
 def _first_txn_id(run: JobRun) -> str:

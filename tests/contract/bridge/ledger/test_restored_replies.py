@@ -5,12 +5,14 @@ import itertools
 
 import pytest
 
+from corral.bridge.domain import Reason
 from corral.bridge.ledger import restores
-from corral.bridge.matrix.messages import PLACEHOLDER
+from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER
 from corral.bridge.ports import TaskState
 from corral.bridge.worker import progress
 from tests.contract.bridge.ledger.chat import DIRECT
 from tests.contract.bridge.ledger.kit import ROOM
+from tests.unit.bridge.sample_events import reply
 
 SLOW = {"placeholder_after_s": 0, "partial_output_interval_s": 0.01}
 ERASE = "TRUNCATE bridge_delegations, bridge_seen, bridge_appservice_transactions CASCADE"
@@ -110,6 +112,51 @@ async def test_a_second_run_does_not_hide_the_result_behind_its_progress(
     assert await chat.outcome(request["event_id"]) == "answered"
     assert chat.find_posts("so far") == before
     assert list_shown(chat) == ["done"]
+
+
+async def forget_quick_reply(chat, second_run, *, is_noticed=True):
+    """Return a request whose reply the ledger has lost, and that is now slow."""
+    await chat.start()
+    request = chat.add_message("@scout reply done")
+    await chat.outcome(await chat.deliver(request))
+    await restore_empty_ledger(chat, is_noticed=is_noticed)
+    request["content"]["body"] = f"@scout {second_run}"
+    await chat.start(**SLOW)
+    await chat.deliver(request)
+    await chat.wait_for_row("SELECT primary_event_id FROM bridge_delegations")
+    return request
+
+
+@pytest.mark.parametrize(
+    "is_noticed", [True, pytest.param(False, marks=pytest.mark.suite("quick"))]
+)
+async def test_a_notice_does_not_replace_a_quick_reply(chat, is_noticed):
+    request = await forget_quick_reply(chat, "task inf never", is_noticed=is_noticed)
+    chat.agent.tasks.clear()
+    assert await chat.outcome(request["event_id"]) == "task_lost"
+    assert list_shown(chat) == ["done"]
+
+
+async def test_a_second_runs_question_does_not_replace_a_quick_reply(chat):
+    request = await forget_quick_reply(chat, "ask color")
+    question = await chat.wait_for_question()
+    await chat.write("blue", **reply(question))
+    assert await chat.outcome(request["event_id"]) == "answered"
+    first, _question, second = list_shown(chat)
+    assert (first, second) == ("done", "color: blue")
+
+
+@pytest.mark.parametrize("content", [{}, {"msgtype": "m.notice", "body": "so far"}])
+async def test_a_placeholder_that_was_redacted_or_rewritten_still_gets_its_notice(chat, content):
+    """An older homeserver returns an edited event with the content of its last edit."""
+    await chat.start(**SLOW)
+    asked = await chat.write("@scout task inf never")
+    placeholder = await chat.wait_for_post(PLACEHOLDER)
+    await chat.wait_for_row("SELECT primary_event_id FROM bridge_delegations")
+    placeholder["content"] = content
+    chat.agent.tasks.clear()
+    assert await chat.outcome(asked) == "task_lost"
+    assert list_shown(chat) == [NOTICES[Reason.TASK_LOST]]
 
 
 @pytest.mark.parametrize("unconfirmed_edit", [None, "never-sent"])
