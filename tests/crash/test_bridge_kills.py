@@ -9,12 +9,18 @@ from pathlib import Path
 import pytest
 
 from corral.bridge import crashpoints
+from corral.bridge.incoming import Cancel
 from corral.bridge.ledger.database import Target
+from corral.bridge.ports import TaskState
 from corral.local.servers.postgres import PostgresServer, find_postgres
+from corral.local.servers.wait import until_true
 from tests import suites
+from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 from tests.harness import postgres
 from tests.harness.armed import known_points
+from tests.harness.armed_process import PATIENCE_S
 from tests.harness.bridge.cases import ASK, KILLS, REPLY, TASK, Kill, Person, problems
+from tests.harness.bridge.checker import violations
 from tests.harness.bridge.mutations import PLANTS
 from tests.harness.bridge.peers import StubPeers
 from tests.harness.bridge.process import BridgeProcess, over
@@ -75,6 +81,37 @@ async def test_a_kill_loses_nothing_and_repeats_nothing(
 ) -> None:
     wrong = await played(kill, ledger, tmp_path)
     assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.suite("ci")
+@pytest.mark.parametrize(
+    ("arm", "task_state"),
+    [
+        (f"{crashpoints.CONTROL_PREPARED}:2", TaskState.INPUT_REQUIRED),
+        (f"{crashpoints.CANCEL_CALLED}:1", TaskState.CANCELED),
+    ],
+)
+async def test_an_interrupted_cancellation_closes_the_question(arm, task_state, ledger, tmp_path):
+    await postgres.empty(ledger)
+    peers = StubPeers()
+    asked = mention("m0", text="ask color")
+    serving = await peers.serve(tmp_path / "peers.sock")
+    bridge = BridgeProcess(tmp_path, ledger, tmp_path / "peers.sock", {})
+    try:
+        bridge.start(arm)
+        await bridge.deliver(asked)
+        await until_true(peers.rooms.questions, PATIENCE_S, "the question")
+        async with asyncio.TaskGroup() as group:
+            group.create_task(bridge.deliver(Cancel("$cancel", ROOM, ALICE, "$m0", 0)))
+            await bridge.died()
+            bridge.start()
+        rows, controls = await over(ledger, 1)
+    finally:
+        bridge.kill()
+        serving.close()
+    assert peers.rooms.said()[-1] == "NOTICE canceled"
+    assert peers.agent.tasks["task-1"].state is task_state
+    assert violations([asked], frozenset({"$m0"}), peers, rows, controls) == []
 
 
 # An answer to the first of two copies would be refused, so nobody answers here.

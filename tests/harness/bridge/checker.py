@@ -187,15 +187,19 @@ def _check_cancel(row, text, peers, controls):
         for task in peers.agent.tasks.values()
         if task.submission.message_id == row["a2a_message_id"]
     ]
-    if (TaskState.CANCELED in states) != (reason is Reason.TASK_CANCELED):
-        return [f"{name} ended {reason.value}, and its task is {' '.join(states) or 'missing'}"]
-    if reason is Reason.CANCELED and states:
-        return [f"{name} was started, though the room was told that it was not"]
     interrupted = any(
         (control["kind"], control["state"]) == ("cancel", "ambiguous")
         and control["job_id"] == row["job_id"]
         for control in controls
     )
+    was_asked = any(event.content["reply_to"] == name for event in peers.rooms.questions())
+    is_idle = states in ([TaskState.CANCELED], [TaskState.INPUT_REQUIRED])
+    if interrupted and was_asked and is_idle and reason is Reason.CANCELED:
+        return []  # the question is closed, whether or not the call reached the agent
+    if (TaskState.CANCELED in states) != (reason is Reason.TASK_CANCELED):
+        return [f"{name} ended {reason.value}, and its task is {' '.join(states) or 'missing'}"]
+    if reason is Reason.CANCELED and states:
+        return [f"{name} was started, though the room was told that it was not"]
     lost = text.startswith("quiz") and reason is Reason.ANSWERED and not interrupted
     return [f"{name}: its cancellation was lost"] if lost else []
 

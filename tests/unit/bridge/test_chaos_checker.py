@@ -138,6 +138,18 @@ def test_a_cancellation_at_a_question_must_succeed_unless_it_was_interrupted() -
     assert ended.judged() == []
 
 
+def test_an_interrupted_cancellation_closes_a_question_but_not_a_working_task() -> None:
+    ended = Ended(cancelled=frozenset({"$m2"}))
+    ended.rows[2] |= {"reason": "canceled", "state": "denied"}
+    task = ended.peers.agent.tasks["t2"]
+    task.state = TaskState.CANCELED
+    assert ended.judged() == ["$m2 ended canceled, and its task is canceled"]
+    ended.controls.append({"kind": "cancel", "state": "ambiguous", "payload": None, "job_id": 2})
+    assert ended.judged() == []
+    task.state = TaskState.WORKING
+    assert ended.judged() == ["$m2 was started, though the room was told that it was not"]
+
+
 def test_kills_of_an_idle_bridge_prove_nothing() -> None:
     total = chaos.Total(2, ("bridge.claim.woken",))
     total.add(Result(Trial(1), kills=4, kills_in_flight=2))
