@@ -175,13 +175,14 @@ async def _accept_invitation(
     rooms: MatrixRooms, directory: RoomDirectory, intake: server.Intake, ghost: str, room_id: str
 ) -> JoinResult:
     """Join, then admit the messages written since the invitation: no transaction has them."""
-    joined = await rooms.accept(ghost, room_id)
-    directory.invalidate(room_id)
-    if isinstance(joined, Joined) and not rooms.options.accounts:  # whose sync has them
-        early = await rooms.since_invitation(ghost, room_id)
-        if isinstance(early, list):
-            with contextlib.suppress(CorralError):  # the periodic catch-up finds them later
-                await intake.catch_up(early)
+    with intake.joins.hold_room(room_id):
+        joined = await rooms.accept(ghost, room_id)
+        directory.invalidate(room_id)
+        if isinstance(joined, Joined) and not rooms.options.accounts:  # whose sync has them
+            early = await rooms.since_invitation(ghost, room_id)
+            if isinstance(early, list):
+                with contextlib.suppress(CorralError):  # the periodic catch-up finds them later
+                    await intake.catch_up(early)
     return joined
 
 

@@ -55,6 +55,7 @@ from corral.bridge.incoming import (
 from corral.bridge.intake import events, remote_senders
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.events import Invite, Users
+from corral.bridge.intake.joins import OpenJoins
 from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.limits import Policy
 from corral.core import logs
@@ -161,6 +162,7 @@ class Intake:
         self._powerful = powerful
         self.heard: Callable[[Sequence[Any]], None] = lambda _: None  # gets committed events
         self.warnings: Callable[[], list[str]] = list  # problems that leave the bridge ready
+        self.joins = OpenJoins()
         self._counts = Counts(metrics)
         self._at_once = asyncio.Semaphore(CONCURRENCY)
         self._syncing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by room
@@ -212,6 +214,7 @@ class Intake:
         txn_id = _transaction_id(request.match_info["txn_id"])
         async with self._bodies.read(request) as body, self._at_once:
             received = _parse_events(body)
+            await self.joins.wait_for_rooms(received)
             self._loops.observe(received, self._options.clock())
             readable, queued = await self._split(received)
             incoming = await self._classify(txn_id, body, readable)
