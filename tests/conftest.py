@@ -16,6 +16,10 @@ from tests import seeds, suites
 GC_AFTER_OBJECTS = 50_000  # as in Corral's own commands
 gc.set_threshold(GC_AFTER_OBJECTS)  # before the other conftest files import the package
 
+# A test there may wait for its trial's turn, or for the download of an agent.
+LONG_FOLDERS = (suites.TESTS / "crash", suites.TESTS / "agents")
+LONG_TIMEOUT_S = 900
+
 _seed = pytest.StashKey[int]()
 
 # A stalled machine must not fail a test, either while running an example or generating one.
@@ -106,9 +110,12 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
     return None
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     selected, deselected = [], []
     for item in items:
+        if item.path.parent in LONG_FOLDERS:
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
         suite = suites.find_suite(item)
         included = suite == suites.current() or suites.current() not in suites.PARTIAL
         (selected if included else deselected).append(item)

@@ -75,6 +75,7 @@ STAGES = (
     Stage("unit", 900, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200),
     Stage("crash", 10800, spare_workers=1),
+    Stage("agents", 10800, spare_workers=1),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
     Stage("vm", 10800, by_file=True, cores_per_worker=2),
@@ -83,7 +84,7 @@ STAGES = (
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # Each of these is a single stage, so that no core idles between folders. Long tests come first.
-WITHOUT_VM = ("crash", "contract", "lint", "nix", "unit")
+WITHOUT_VM = ("crash", "agents", "contract", "lint", "nix", "unit")
 # The turns fork pytest for each program that they start, which costs less in a small process.
 QUICK_PARTS = ("unit", "unit/cowboy", "unit/runner", "unit/runner/turns", "contract/bridge/ledger")
 SUITES = {

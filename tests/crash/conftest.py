@@ -61,12 +61,3 @@ async def live_chain(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[
     ready_to_start()
     async with open_live_chain(tmp_path_factory.mktemp("live")) as made:
         yield made
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """A test waits for its trial's turn: the bound is on the whole stage, not on one test."""
-    here = Path(__file__).parent
-    for item in items:
-        if here in item.path.parents:
-            item.add_marker(pytest.mark.timeout(RESULT_TIMEOUT_S))

@@ -10,8 +10,8 @@ from contextlib import ExitStack
 import pytest
 
 from corral.local.servers.wait import until
+from tests.agents.test_turns import share_channels
 from tests.contract.agents import AgentChannel, house_with
-from tests.crash.test_real_agents import share_channels
 from tests.harness import conda
 from tests.harness.agents.lab import MODEL_PORT, AgentLab, install_older
 from tests.nix import hosts

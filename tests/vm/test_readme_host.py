@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers import wait
+from tests.agents.test_work import call
 from tests.contract.bridge.ledger.test_automatic_retries import DUE, WAITING
-from tests.crash.test_real_work import call
 from tests.harness import conda
 from tests.harness.agents import lab, scripted_model
 from tests.nix.test_manual import module, read_snippets

@@ -11,10 +11,10 @@ import time
 import pytest
 
 from corral.local.servers.wait import until
+from tests.agents.test_turns import runner_for
 from tests.contract.agents import lines
 from tests.contract.local.kit import WAIT_S
 from tests.contract.local.test_account import BOT, WHO, accept_chat, alice, bot, server, shell
-from tests.crash.test_real_agents import runner_for
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, write_script
 from tests.harness.bridge.nio_person import shown
 from tests.unit.local.test_service import RUNNING, STOPPED, SYSTEMCTL

@@ -1,4 +1,4 @@
-"""Work that fills the disk is stopped, and no other. `test_real_full_disk` has real disks."""
+"""Work that fills the disk is stopped, and no other. `tests/agents` has real disks."""
 
 import os
 from types import SimpleNamespace

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
+from tests.agents.test_turns import runner_for, share_channels
 from tests.contract.agents import AgentChannel, house_with, replace_runner
-from tests.crash.test_real_agents import runner_for, share_channels
 from tests.harness.agents.lab import AgentLab
 
 

@@ -5,9 +5,8 @@ import contextlib
 import pytest
 
 from corral.local.stack.bridge import ghost_of
-from tests.contract.agents import AgentChannel, house_with
-from tests.crash.test_chain_acp import Room
-from tests.crash.test_real_agents import (
+from tests.agents.test_late import LateChain
+from tests.agents.test_turns import (
     CLAUDES,
     call,
     lab,
@@ -15,7 +14,8 @@ from tests.crash.test_real_agents import (
     runner_for,
     share_channels,
 )
-from tests.crash.test_real_late import LateChain
+from tests.contract.agents import AgentChannel, house_with
+from tests.crash.test_chain_acp import Room
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import AGENT
 

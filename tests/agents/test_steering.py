@@ -3,9 +3,9 @@
 import pytest
 
 from corral.local.servers.wait import until_true
+from tests.agents.test_questions import open_chat
+from tests.agents.test_turns import lab
 from tests.contract.agents import PATIENCE_S
-from tests.crash.test_real_agents import lab
-from tests.crash.test_real_questions import open_chat
 
 __all__ = ["lab"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")

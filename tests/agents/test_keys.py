@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 import pytest
 
+from tests.agents.test_turns import PRESETS, share_channels
 from tests.contract.agents import AgentChannel, house_with, replace_runner
-from tests.crash.test_real_agents import PRESETS, share_channels
 from tests.harness.agents.lab import (
     AGENTS,
     MODEL_URL,

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers.wait import until
+from tests.agents.test_sandbox import NOBODY, open_shell
+from tests.agents.test_turns import call
 from tests.contract.local.kit import WAIT_S
-from tests.crash.test_real_agents import call
-from tests.crash.test_real_sandbox import NOBODY, open_shell
 from tests.harness import conda
 from tests.harness.agents.lab import ENVIRONMENT, AgentLab, write
 from tests.lint.repository import ROOT

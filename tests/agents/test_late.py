@@ -9,10 +9,10 @@ import pytest
 from corral.local.stack.bridge import BRIDGE, ghost_of
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY, SOURCE
+from tests.agents import test_turns as real
+from tests.agents.test_turns import CLAUDES, approve_all, lab, runner_for, share_channels
 from tests.contract.agents import AgentChannel, house_with, lines
-from tests.crash import test_real_agents as real
 from tests.crash.test_chain_acp import Room
-from tests.crash.test_real_agents import CLAUDES, approve_all, lab, runner_for, share_channels
 from tests.harness.agents.lab import find_preset
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import AGENT, ChainStack

@@ -9,8 +9,8 @@ from corral.core.failures.kinds import Kind
 from corral.core.failures.texts import CAUSES
 from corral.core.wire.released_texts import find_reset
 from corral.runner.acp.output.transcript import CUT_OFF
+from tests.agents.test_turns import CLAUDES, PRESETS, share_channels
 from tests.contract.agents import AgentChannel, files_of, house_with
-from tests.crash.test_real_agents import CLAUDES, PRESETS, share_channels
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, find_preset, write
 
 ZONE = "Asia/Kolkata"

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.agents.test_turns import CLAUDES, call, runner_for, share_channels
 from tests.contract.agents import AgentChannel, house_with
-from tests.crash.test_real_agents import CLAUDES, call, runner_for, share_channels
 from tests.harness.agents.lab import AgentLab, find_preset
 
 COMMAND = "mkdir -p sub && echo ran >> count"

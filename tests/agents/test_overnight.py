@@ -17,14 +17,14 @@ import pytest
 from corral.bridge.ledger.database import Target
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.runner.supervision import processes
+from tests.agents.test_isolation import KEY, lab, list_options
+from tests.agents.test_private_home import run_script, set_up_account, start_sshd
+from tests.agents.test_sandbox import open_shell
+from tests.agents.test_work import call
 from tests.contract.agents import lines
 from tests.contract.conftest import reachable
 from tests.contract.local.test_account import BOT, accept_chat, alice, bot, server
 from tests.crash.test_chain_continuations import make_due
-from tests.crash.test_real_isolation import KEY, lab, list_options
-from tests.crash.test_real_private_home import run_script, set_up_account, start_sshd
-from tests.crash.test_real_sandbox import open_shell
-from tests.crash.test_real_work import call
 from tests.harness.agents.lab import write, write_script
 from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
 from tests.harness.bridge.nio_person import shown

@@ -10,11 +10,11 @@ from corral.core.wire import status_facts
 from corral.local.servers.wait import at, until_async, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.runner.protocol.restart_lock import announce_restart
+from tests.agents.test_failures import lab
+from tests.agents.test_turns import PRESETS, share_channels
 from tests.contract.agents import AGENT, AgentChannel, house_with, lines
 from tests.crash.test_chain_acp import GHOST, Room
 from tests.crash.test_chain_continuations import DUE, WAITING, make_due, query
-from tests.crash.test_real_agents import PRESETS, share_channels
-from tests.crash.test_real_failures import lab
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import PATIENCE_S, ChainStack

@@ -10,9 +10,9 @@ import pytest
 
 from corral.local.servers import synapse
 from corral.runner.runs import writing_work
-from tests.crash.test_real_homes import NAMES, open_rooms
-from tests.crash.test_real_private_home import run_script
-from tests.crash.test_real_sandbox import NOBODY, open_shell
+from tests.agents.test_homes import NAMES, open_rooms
+from tests.agents.test_private_home import run_script
+from tests.agents.test_sandbox import NOBODY, open_shell
 from tests.harness.agents.lab import ENVIRONMENT, AgentLab
 from tests.harness.bridge.homeserver import ready_to_start
 

@@ -12,7 +12,7 @@ from corral.local.servers.matrix_client import shown
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import ghost_of
-from tests.crash.test_real_agents import ask, call, lab, runner_for, share_channels
+from tests.agents.test_turns import ask, call, lab, runner_for, share_channels
 from tests.harness.bridge.webhook_sender import sign, write_secret
 from tests.harness.chain.stack import AGENT, PATIENCE_S, ChainStack
 

@@ -17,8 +17,8 @@ from corral.local.servers import synapse
 from corral.local.servers.matrix_client import shown
 from corral.local.servers.wait import until
 from corral.local.stack.bridge import PERSON, SERVER_NAME, ghost_of
+from tests.agents.test_sandbox import open_shell
 from tests.contract.local.kit import WAIT_S, find_paths
-from tests.crash.test_real_sandbox import open_shell
 from tests.harness.agents.lab import ENVIRONMENT, AgentLab, home_files, write, write_script
 from tests.harness.agents.window import Window
 from tests.harness.bridge.homeserver import ready_to_start

@@ -19,10 +19,10 @@ from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE
 from corral.runner.acp.work.work_log import STARTED
 from corral.runner.sandbox.confinement import SandboxPlan
+from tests.agents.test_sandbox import NOBODY
+from tests.agents.test_turns import PRESETS, share_channels
 from tests.crash.test_chain_acp import GHOST
 from tests.crash.test_chain_work import Chat
-from tests.crash.test_real_agents import PRESETS, share_channels
-from tests.crash.test_real_sandbox import NOBODY
 from tests.harness.agents.lab import SUBSCRIPTION, AgentLab, find_acp_command, write_script
 from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import PATIENCE_S, ChainStack

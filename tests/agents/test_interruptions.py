@@ -4,8 +4,8 @@ import pytest
 
 from corral.local.servers.wait import until_true
 from corral.local.stack.cowboy import RUNNER
+from tests.agents.test_turns import PATIENCE_S, runner_for, share_channels
 from tests.contract.agents import AgentChannel, house_with
-from tests.crash.test_real_agents import PATIENCE_S, runner_for, share_channels
 from tests.harness.agents.lab import AgentLab
 
 COMMAND = "echo sent >> invoices.log; sleep 600"

@@ -13,11 +13,11 @@ import pytest
 
 from corral.local.servers.wait import until
 from corral.runner.vendors.providers import PROVIDERS
+from tests.agents.test_private_home import run_script, set_up_account, start_sshd
+from tests.agents.test_sandbox import open_shell
+from tests.agents.test_work import call
 from tests.contract.agents import create_repository
 from tests.contract.local.kit import WAIT_S
-from tests.crash.test_real_private_home import run_script, set_up_account, start_sshd
-from tests.crash.test_real_sandbox import open_shell
-from tests.crash.test_real_work import call
 from tests.harness.agents.lab import MODEL_PORT, AgentLab, system_tool, write, write_script
 from tests.harness.replication import certificates
 

@@ -10,9 +10,9 @@ import pytest
 from corral.core.failures.kinds import Leftover
 from corral.core.failures.texts import LEFTOVERS
 from corral.local.servers.wait import until, until_true
+from tests.agents.test_sandbox import open_shell
+from tests.agents.test_turns import PATIENCE_S, call, runner_for, share_channels
 from tests.contract.agents import AgentChannel, house_with
-from tests.crash.test_real_agents import PATIENCE_S, call, runner_for, share_channels
-from tests.crash.test_real_sandbox import open_shell
 from tests.harness.agents.lab import (
     AGENTS,
     ENVIRONMENT,

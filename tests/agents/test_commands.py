@@ -3,7 +3,7 @@
 import pytest
 
 from corral.runner.acp.shared_commands import NOT_RUN
-from tests.crash.test_real_stops import open_chat
+from tests.agents.test_stops import open_chat
 from tests.harness.agents.lab import AgentLab, write
 
 

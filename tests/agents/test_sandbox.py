@@ -9,8 +9,8 @@ import pytest
 
 from corral.local.servers.wait import until
 from corral.local.stack.topology import IMPORT_ROOT
+from tests.agents.test_turns import MCP_SERVER, call
 from tests.contract.local.kit import WAIT_S, Shell
-from tests.crash.test_real_agents import MCP_SERVER, call
 from tests.harness.agents.lab import AGENTS, ENVIRONMENT, AgentLab, home_files, write, write_script
 
 NOBODY = 65_534

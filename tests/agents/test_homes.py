@@ -16,9 +16,9 @@ from corral.local.servers.encrypting_client import ENCRYPTION_ON, EncryptingPers
 from corral.local.servers.matrix_client import Person, shown
 from corral.local.servers.wait import until
 from corral.local.stack import trial_room
-from tests.crash.test_real_handoff import SCOUT, open_conversation
-from tests.crash.test_real_private_home import run_script, set_up_account, start_sshd
-from tests.crash.test_real_sandbox import open_shell
+from tests.agents.test_handoff import SCOUT, open_conversation
+from tests.agents.test_private_home import run_script, set_up_account, start_sshd
+from tests.agents.test_sandbox import open_shell
 from tests.harness.a2a.peers import accepts
 from tests.harness.agents.lab import ENVIRONMENT, MODEL_URL, AgentLab, home_files, write
 from tests.harness.agents.window import Window

@@ -16,10 +16,8 @@ from corral.core import crashpoints
 from corral.core.wire.push_line import LABEL
 from corral.local.servers.wait import until_true
 from corral.runner.forge.routes import list_token_forms
-from tests.contract.conftest import reachable
-from tests.contract.local.test_account import accept_chat, alice, bot, server
-from tests.crash.test_real_isolation import lab, list_options
-from tests.crash.test_real_overnight import (
+from tests.agents.test_isolation import lab, list_options
+from tests.agents.test_overnight import (
     WAIT_S,
     Night,
     allow_steps,
@@ -27,9 +25,11 @@ from tests.crash.test_real_overnight import (
     read_options,
     relay_server,
 )
-from tests.crash.test_real_private_home import run_script, set_up_account
-from tests.crash.test_real_sandbox import open_shell
-from tests.crash.test_real_work import call
+from tests.agents.test_private_home import run_script, set_up_account
+from tests.agents.test_sandbox import open_shell
+from tests.agents.test_work import call
+from tests.contract.conftest import reachable
+from tests.contract.local.test_account import accept_chat, alice, bot, server
 from tests.harness.agents.lab import write, write_script
 from tests.harness.bridge.account_stack import BOT_PASSWORD
 from tests.harness.forge.gitea import run_gitea

@@ -3,8 +3,8 @@
 import pytest
 
 from corral.local.stack.cowboy import RUNNER
-from tests.crash.test_real_agents import CLAUDES, call, lab, runner_for
-from tests.crash.test_real_questions import open_chat
+from tests.agents.test_questions import open_chat
+from tests.agents.test_turns import CLAUDES, call, lab, runner_for
 
 __all__ = ["lab"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers.wait import until
+from tests.agents.test_isolation import KEY, REGISTRY, list_options, run, say, start_mocks
+from tests.agents.test_sandbox import open_shell
+from tests.agents.test_work import call
 from tests.contract.local.kit import WAIT_S
-from tests.crash.test_real_isolation import KEY, REGISTRY, list_options, run, say, start_mocks
-from tests.crash.test_real_sandbox import open_shell
-from tests.crash.test_real_work import call
 from tests.harness.agents.lab import OLDER_AGENTS, AgentLab, find_acp_command, find_preset, write
 from tests.lint.repository import ROOT
 

@@ -6,8 +6,7 @@ import pytest
 import pytest_asyncio
 
 from corral.local.stack.cowboy import RUNNER
-from tests.contract.agents import AgentChannel, create_repository, files_of, git, house_with
-from tests.crash.test_real_agents import (
+from tests.agents.test_turns import (
     CLAUDES,
     EVERY,
     approve_all,
@@ -16,6 +15,7 @@ from tests.crash.test_real_agents import (
     runner_for,
     share_channels,
 )
+from tests.contract.agents import AgentChannel, create_repository, files_of, git, house_with
 from tests.harness.agents.lab import AGENTS, AgentLab, find_preset, write
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
