@@ -29,6 +29,7 @@ HOSTS = {
     "0.6": HERE / "upgraded-projects.nix",
     "0.7": HERE / "upgraded-continuing.nix",
     "0.8": HERE / "upgraded-continuing.nix",
+    "0.9": HERE / "upgraded-continuing.nix",
 }
 # What the host becomes, if it gets a setting that the release lacks.
 UPGRADED_HOSTS = HOSTS | {"0.6": HERE / "upgraded-continuing.nix"}

@@ -16,6 +16,7 @@ RELEASES = {
     "0.6": "674b2eda",
     "0.7": "562a927a",
     "0.8": "27b377fe",
+    "0.9": "61e9e58e",
 }
 NEWEST = list(RELEASES)[-1]
 

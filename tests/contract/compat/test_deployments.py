@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from corral.core.wire.push_line import LABEL
 from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import left_behind
@@ -28,6 +29,7 @@ from tests.contract.local.test_account import BOT, accept_chat, alice, ask, bot,
 from tests.contract.local.test_chat_agent import completion, model_api
 from tests.harness.agents.lab import write
 from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD
+from tests.harness.forge.mocks import GitHubMock
 from tests.lint.repository import ROOT
 from tests.unit.runner.turns.conftest import STUB
 from tests.unit.runner.turns.test_handoff import CLAUDE
@@ -319,3 +321,52 @@ def test_a_short_clone_survives_a_restore_elsewhere_and_a_rollback(release, shel
     with shell.up("--dir", new):
         assert "heron" in shell.run("say", "--dir", new, "sh cat work").stdout
         assert "1 uncommitted" in shell.run("clones", "--dir", new).stdout
+
+
+FORGE_CONFIG = """\
+[agents.scout]
+kind = "acp"
+command = {command}
+isolate = true
+env_files = ["token"]
+default_project = "shop"
+projects.shop = {{ path = "shop", token_env = "SHOP_TOKEN", forge = "github" }}
+"""
+
+
+@pytest.mark.parametrize("release", mark_newest("0.9"))
+def test_a_pushed_branch_is_reported_once_and_followed_to_its_merge(release, shell):
+    """Its push journal, merge record and short clone cross both ways."""
+    user = Shell(shell.folder / "work", shell.env)
+    user.folder.mkdir()
+    directory = ("--dir", str(shell.folder / "up"))
+
+    def say(text):
+        return user.run("say", *directory, text).stdout
+
+    def push(name):
+        return say(f"sh echo >{name}; git add .; {COMMIT} {name}; git push -q; pwd")
+
+    with GitHubMock(shell.folder / "forge") as forge:
+        subprocess.run(["git", "clone", "-q", forge.bare, "shop"], cwd=user.folder, check=True)
+        set_url = ["git", "remote", "set-url", "origin", forge.clone_url]
+        subprocess.run(set_url, cwd=user.folder / "shop", check=True)
+        write(user.folder / "token", f"SHOP_TOKEN={forge.token}")
+        write(user.folder / "corral.toml", FORGE_CONFIG.format(command=json.dumps(STUB)))
+        with user.up(*directory, "--config=corral.toml"):
+            reply = push("one")
+        clone, branch = re.search(r"(?s)(/\S+/clones/\w{8}).*Pushed `(.+?)`", reply).groups()
+        forge.git("update-ref", "refs/heads/main", branch)
+
+        upgrade(shell)
+        with user.up(*directory):
+            reply = say("sh pwd")
+            assert clone in reply
+            assert "was merged" in reply
+            assert LABEL not in reply
+            assert f"{LABEL} Pushed `{branch}-2`" in push("two")
+
+        roll_back(shell, release)
+        with user.up(*directory):
+            assert say("sh ls").split() == ["reply:", "one", "two"]
+            assert f"{LABEL} Pushed `{branch}-2`" in push("three")

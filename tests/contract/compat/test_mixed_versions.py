@@ -218,14 +218,17 @@ def test_each_bridge_works_with_the_other_releases_gateway(release):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", list_since("0.8"), indirect=True)
+@pytest.mark.parametrize(
+    ("release", "version"), [(name, name) for name in list_since("0.8")], indirect=["release"]
+)
 @pytest.mark.parametrize("old_side", ["bridge", "runner"])
-def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, old_side):
+def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, version, old_side):
     reset = datetime.now(UTC) + timedelta(hours=2)
+    waits_out_rate_limits = old_side == "bridge" or version != "0.8"
     notices = {
         "529 overloaded": "I will keep trying",
         f"You hit your limit, resets {reset:%I:%M%p} (UTC)": "I will continue at",
-        "status 429": "I will keep trying" if old_side == "bridge" else "Send !retry",
+        "status 429": "I will keep trying" if waits_out_rate_limits else "Send !retry",
         "status 429 spend limit reached": "Send !retry",
     }
 
