@@ -143,7 +143,6 @@ async def test_a_killed_request_is_retried_twice_even_across_restarts(chat):
     assert await count_faults(chat) == (1, 1)
 
 
-@pytest.mark.suite("ci")
 async def test_a_night_of_failures_has_three_short_notices_and_no_fault(chat):
     await chat.start()
     await fail(chat, "fail limit,outage,outage,kill,ok")
@@ -156,16 +155,20 @@ async def test_a_night_of_failures_has_three_short_notices_and_no_fault(chat):
     assert await count_faults(chat) == (0, 0)
 
 
-@quick
-async def test_a_rate_limit_is_waited_out_but_never_less_than_the_server_asks(chat):
-    await chat.start()
-    await fail(chat, "fail rate,after,days")
+async def skip_waits(chat, *expected_minutes):
     left = "SELECT retry_at - created_at FROM bridge_delegations WHERE terminal_at IS NULL"
-    for minutes in (2, 60):
+    for minutes in expected_minutes:
         assert round((await chat.ledger.fetchval(left)).total_seconds() / 60) == minutes
         await make_due(chat)
-    first, last = list_posts(chat)
-    assert first == "The model's rate limit is reached. I will keep trying; `!stop` cancels."
+
+
+@quick
+async def test_a_limit_is_waited_out_but_never_less_than_the_server_asks(chat):
+    await chat.start()
+    await fail(chat, "fail limit,rate,after,days")
+    await skip_waits(chat, 60, 2, 60)
+    _, second, last = list_posts(chat)
+    assert second == "The model's rate limit is reached. I will keep trying; `!stop` cancels."
     assert "over six hours" in last
 
 
@@ -184,10 +187,7 @@ async def test_the_facts_decide_what_a_notice_without_a_retry_says(chat):
 async def test_an_outage_is_tried_four_more_times(chat):
     await chat.start()
     await fail(chat, "fail outage")
-    left = "SELECT retry_at - created_at FROM bridge_delegations WHERE terminal_at IS NULL"
-    for minutes in (2, 10, 30, 60):
-        assert round((await chat.ledger.fetchval(left)).total_seconds() / 60) == minutes
-        await make_due(chat)
+    await skip_waits(chat, 2, 10, 30, 60)
     _, last = list_posts(chat)
     assert "five attempts in a row" in last
     assert await count_faults(chat) == (1, 1)
