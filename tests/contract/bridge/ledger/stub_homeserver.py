@@ -127,6 +127,8 @@ class StubHomeserver:
             case ["context", event_id]:
                 found["events_before"] = self.timeline(room_id, end=int(event_id[2:]))[::-1]
                 found["state"] = list(self.state(room_id, int(event_id[2:])).values())
+            case ["redact", _, txn_id]:
+                found = {"event_id": f"${txn_id}"}
             case ["relations", *_]:
                 found = {"chunk": self.timeline(room_id)[::-1]}
             case ["messages"]:

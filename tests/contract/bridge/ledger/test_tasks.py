@@ -125,6 +125,7 @@ async def test_a_message_that_follows_a_manual_retry_can_be_edited(chat, queue):
 @pytest.fixture
 def correct(chat, monkeypatch):
     """Return a function that lets a request fail while `!now` is in flight and `PUSH` is queued."""
+    monkeypatch.setattr(room_notices, "INTERVAL_S", 0.05)
     monkeypatch.setattr(steering, "POLL_S", 0.02)
     monkeypatch.setattr(steering, "LAST_POLLS_MAX", 10_000)
     chat.agent.card_answer = replace(chat.agent.card_answer, steering=True)
@@ -173,13 +174,18 @@ async def test_a_correction_in_flight_joins_or_follows_the_retry(chat, correct, 
 
 @pytest.mark.parametrize("is_retried", [False, pytest.param(True, marks=quick)])
 async def test_a_declined_correction_keeps_its_place_and_shares_the_notice(
-    chat, correct, is_retried
+    chat, may_respond, correct, is_retried
 ):
     first = "fail limit,command,ok" if is_retried else "fail command,ok"
+    may_respond.set()
     _, end_correction = await correct(first)
     if is_retried:
+        may_respond.clear()  # the retry's failure drops a hint that is not posted yet
         await chat.write("!retry", room=DIRECT)
     end_correction(ports.TaskState.REJECTED)
+    if is_retried:
+        await chat.wait_for_post("It is queued", DIRECT)
+        may_respond.set()
     await chat.wait_for_row(IDLE)
     await chat.wait_for_row(POSTED)
     await chat.write("!retry", room=DIRECT)
