@@ -72,6 +72,10 @@ def skip_source_constants() -> None:
     pytest.MonkeyPatch().setattr(target, lambda _: False)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(suites.SAMPLE_OPTION, action="store_true", help="as ./corral test --full does")
+
+
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> LoadFileScheduling | None:
     return SharedServerScheduling(config, log) if suites.current() in suites.PARTIAL else None
 
@@ -112,15 +116,16 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
-    selected, deselected = [], []
+    selected = []
     for item in items:
         if item.path.parent in LONG_FOLDERS:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
-        suite = suites.find_suite(item)
-        included = suite == suites.current() or suites.current() not in suites.PARTIAL
-        (selected if included else deselected).append(item)
+        if suites.find_suite(item) == suites.current() or suites.current() not in suites.PARTIAL:
+            selected.append(item)
+    if config.getoption(suites.SAMPLE_OPTION):
+        selected = suites.sample_variants(selected, config.stash[_seed])
+    config.hook.pytest_deselected(items=list(set(items) - set(selected)))
     items[:] = selected
-    config.hook.pytest_deselected(items=deselected)
 
 
 def derive_seed(item: pytest.Item) -> int:

@@ -1,6 +1,6 @@
 """The stages that an unfinished `./corral test --full` has passed, so that the next can resume.
 
-A pass counts only for the same commit, with a clean tree and the same seed.
+A pass counts only for the same commit, with a clean tree, the same seed and the same variants.
 """
 
 import json
@@ -18,6 +18,7 @@ FILE = durations.FOLDER / "full.json"
 class Progress:
     commit: str
     seed: int
+    is_sampled: bool  # false for `--exhaustive`
     stages: dict[str, dict[str, float]] = field(default_factory=dict)  # each one's counts and time
 
     def add_stage(self, name: str, figures: dict[str, float]) -> None:
@@ -35,7 +36,7 @@ class Progress:
             print(f"corral: this run cannot be resumed: {error}", file=sys.stderr)
 
 
-def open_progress() -> Progress | None:
+def open_progress(*, is_sampled: bool) -> Progress | None:
     """Continue this commit's unfinished run with its seed, unless another seed is set."""
     commit = find_clean_commit()
     if commit is None:
@@ -44,10 +45,11 @@ def open_progress() -> Progress | None:
     seed = seeds.choose()
     earlier = _read_progress()
     is_seed_free = not os.environ.get(seeds.VARIABLE)
-    if earlier and earlier.commit == commit and (is_seed_free or earlier.seed == seed):
+    is_same_run = earlier and earlier.commit == commit and earlier.is_sampled == is_sampled
+    if is_same_run and (is_seed_free or earlier.seed == seed):
         print(f"resuming the unfinished run of {commit[:8]} (delete {FILE} to start again)")
         return earlier
-    progress = Progress(commit, seed)
+    progress = Progress(commit, seed, is_sampled)
     progress.save()
     return progress
 

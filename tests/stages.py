@@ -1,9 +1,9 @@
-"""`./corral test [--full | --quick | --ci] [STAGE | TEST]… [-k EXPR] [-- PYTEST_OPTION…]`.
+"""`./corral test [--quick | --ci | --full | --exhaustive] [STAGE | TEST]… [-k EXPR] [-- OPTION…]`.
 
-Without arguments it runs the quick suite (tests/suites.py). A named stage or test runs in full.
+Without arguments it runs the quick suite (tests/suites.py). A named stage or test runs whole.
 A stage runs pytest in parallel, in its own process group and with a timeout.
 It fails if it leaves a process running or finds no test. With CI=true a skipped test fails too.
-`--full` resumes an unfinished run of the same commit (tests/progress.py).
+`--full` and `--exhaustive` resume an unfinished run of the same commit (tests/progress.py).
 
 The last line is `N passed, N failed, N skipped`. Exit status: 0, 1 (a failure), 64 (usage), 69 (the
 VM image is missing and only root can build it).
@@ -35,6 +35,7 @@ ROOT = Path(__file__).resolve().parent.parent
 class Stage:
     title: str
     timeout_s: int
+    budget_min: float = 0  # its share of the full suite's 90 minutes on two cores; it fails nothing
     floor: bool = False  # with the oldest supported dependencies
     by_file: bool = False  # each file stays on one worker, which starts its servers once
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
@@ -70,17 +71,17 @@ OLDEST_CONTRACT = (
 )  # fmt: skip
 # The longest stages come last. `./corral --help` lists the folders too.
 STAGES = (
-    Stage("lint", 600),
-    Stage("unit", 1200),
-    Stage("unit", 900, floor=True, folders=OLDEST_UNIT),
-    Stage("nix", 1200),
-    Stage("crash", 10800, spare_workers=1),
-    Stage("agents", 10800, spare_workers=1),
+    Stage("lint", 600, 2),
+    Stage("unit", 1200, 7),
+    Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
+    Stage("nix", 1200, 3),
+    Stage("crash", 10800, 17, spare_workers=1),
+    Stage("agents", 10800, 15, spare_workers=1),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
-    Stage("vm", 10800, by_file=True, cores_per_worker=2),
-    Stage("contract", 7200, spare_workers=1),
-    Stage("contract", 2400, floor=True, folders=OLDEST_CONTRACT),
+    Stage("vm", 10800, 20, by_file=True, cores_per_worker=2),
+    Stage("contract", 7200, 23, spare_workers=1),
+    Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # Each of these is a single stage, so that no core idles between folders. Long tests come first.
@@ -120,6 +121,7 @@ class Selection:
     parallel: bool
     suite: str
     may_resume: bool = False
+    is_sampled: bool = False  # the seed chooses among variants
 
 
 class UsageError(Exception):
@@ -132,7 +134,8 @@ def parse(arguments: list[str]) -> Selection:
     parser.add_argument("targets", nargs="*", metavar="STAGE|TEST", help=", ".join(FOLDERS))
     parser.add_argument("-k", metavar="EXPR", help="only tests whose name matches, as in pytest")
     suite = parser.add_mutually_exclusive_group()
-    suite.add_argument("--full", action="store_true", help="every test; resumes an unfinished run")
+    suite.add_argument("--full", action="store_true", help="every stage; the seed chooses variants")
+    suite.add_argument("--exhaustive", action="store_true", help="every test, in all variants")
     suite.add_argument("--quick", action="store_true", help="only the quick tests of those named")
     suite.add_argument("--ci", action="store_true", help="what CI runs after the quick suite")
     parser.add_argument("--one-by-one", action="store_true", help="one test at a time")
@@ -149,7 +152,8 @@ def parse(arguments: list[str]) -> Selection:
             raise UsageError(f"no stage or test {target}; the stages are: {', '.join(FOLDERS)}")
         stages |= named
     narrowed = bool(tests or parsed.k)
-    quick = parsed.quick or not (parsed.full or parsed.targets or parsed.k)
+    is_long = parsed.full or parsed.exhaustive
+    quick = parsed.quick or not (is_long or parsed.targets or parsed.k)
     name = "ci" if parsed.ci else "quick" if quick else "full"
     is_partial, parallel = name in suites.PARTIAL, not (parsed.one_by_one or narrowed)
     if is_partial and not (parsed.targets or parsed.k):
@@ -164,8 +168,8 @@ def parse(arguments: list[str]) -> Selection:
     if not chosen:
         raise UsageError(f"the {name} suite has no such stage; leave out --{name}")
     # Options for pytest can leave tests out, so such a run proves nothing about its whole stage.
-    may_resume = parsed.full and not (narrowed or options or os.environ.get("PYTEST_ADDOPTS"))
-    return Selection(chosen, tests, options, narrowed, parallel, name, may_resume)
+    may_resume = is_long and not (narrowed or options or os.environ.get("PYTEST_ADDOPTS"))
+    return Selection(chosen, tests, options, narrowed, parallel, name, may_resume, parsed.full)
 
 
 def divide_stage(stage: Stage, selection: Selection) -> list[list[str]]:
@@ -206,6 +210,8 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
     }
     scratch = Path(tempfile.mkdtemp(prefix="ct"))  # a short name: the tests put sockets below it
     argv = [python, "-P", "-m", "pytest", "-q", "--no-header", *selection.options]
+    if selection.is_sampled:
+        argv.append(suites.SAMPLE_OPTION)
     commands = [
         [*argv, f"--basetemp={scratch}/{number}", f"--junitxml={scratch}/{number}.xml", *arguments]
         for number, arguments in enumerate(divide_stage(stage, selection))
@@ -280,16 +286,19 @@ def close_progress(record: progress.Progress) -> None:
     left = [stage.name for stage in STAGES if stage.name not in record.stages]
     if left:
         print(f"\nnot passed yet: {', '.join(left)}")
-        print("`./corral test --full` resumes this run, until the commit or the tree changes")
+        option = "--full" if record.is_sampled else "--exhaustive"
+        print(f"`./corral test {option}` resumes this run, until the commit or the tree changes")
     else:
         progress.FILE.unlink(missing_ok=True)  # the next run takes a fresh seed
 
 
-def print_summary(results: Sequence[Result], *, ci: bool) -> int:
-    print(f"\n{'stage':<26}{'passed':>8}{'failed':>8}{'skipped':>8}{'time':>8}")
+def print_summary(results: Sequence[Result], *, ci: bool, has_budgets: bool) -> int:
+    budget = f"{'budget':>9}" if has_budgets else ""
+    print(f"\n{'stage':<26}{'passed':>8}{'failed':>8}{'skipped':>8}{'time':>8}{budget}")
     for row in results:
         counts = f"{row.passed:>8}{row.failed:>8}{row.skipped:>8}{row.took_s:>6.0f} s"
-        print(f"{row.stage.name:<26}{counts}", *row.notes, sep="  ")
+        budget = f"{row.stage.budget_min * 60:>7.0f} s" if has_budgets else ""
+        print(f"{row.stage.name:<26}{counts}{budget}", *row.notes, sep="  ")
     passed = sum(row.passed for row in results)
     failed = sum(row.failed for row in results)
     skipped = sum(row.skipped for row in results)
@@ -312,7 +321,9 @@ def main(arguments: list[str]) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     ci = os.environ.get("CI") == "true"
-    record = progress.open_progress() if selection.may_resume else None
+    record = (
+        progress.open_progress(is_sampled=selection.is_sampled) if selection.may_resume else None
+    )
     seed = record.seed if record else seeds.choose(fresh=selection.suite not in suites.PARTIAL)
     print(f"{seeds.VARIABLE}={seed} (set it to repeat this run)", flush=True)
     results = []
@@ -329,7 +340,9 @@ def main(arguments: list[str]) -> int:
     durations.print_slowest(time for result in results for time in result.times)
     if record:
         close_progress(record)
-    return print_summary(results, ci=ci)
+    return print_summary(
+        results, ci=ci, has_budgets=selection.is_sampled and not selection.narrowed
+    )
 
 
 if __name__ == "__main__":

@@ -101,6 +101,7 @@ def tell_terminal(window, base, known):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.variant("sandbox")
 @pytest.mark.parametrize("sandbox", ["--isolate", "--sandbox", "--no-sandbox"])
 @pytest.mark.parametrize("agent", ["claude", "codex"])
 def test_words_travel_to_the_phone_and_back(agent, sandbox):
@@ -196,6 +197,7 @@ def assert_keeps_work_apart(first, second):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.variant("sandbox")
 @pytest.mark.parametrize("sandbox", ["--sandbox", "--no-sandbox"])
 @pytest.mark.parametrize("agent", ["claude", "codex"])
 def test_a_day_that_starts_in_a_subfolder_loses_no_turn(agent, sandbox):

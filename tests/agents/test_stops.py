@@ -126,6 +126,7 @@ async def test_claude_does_not_restart_a_stopped_background_command(lab, is_slow
         assert not (lab.work / "done").exists()
 
 
+@pytest.mark.variant("flag")
 @pytest.mark.parametrize("flag", ["--sandbox", "--no-sandbox"])
 @pytest.mark.parametrize("agent", AGENTS)
 def test_a_stop_in_the_room_leaves_no_file_and_keeps_the_history(lab, agent, flag):

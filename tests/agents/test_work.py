@@ -17,6 +17,7 @@ from corral.bridge.worker.steps import SILENT
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE
+from corral.runner.acp.output.late_output import REPORT_GRACE_S
 from corral.runner.acp.work.work_log import STARTED
 from corral.runner.sandbox.confinement import SandboxPlan
 from tests.agents.test_sandbox import NOBODY
@@ -28,7 +29,8 @@ from tests.harness.bridge.nio_person import NioPerson
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(900)]
-STILL_S = float(os.environ.get("CORRAL_STILL_S", "90"))  # longer than a timer's period
+STILL_S = REPORT_GRACE_S + 5  # longer than the runner waits for a reaction to the end of work
+TIMER_STILL_S = 90  # longer than the period of Claude's shortest timer
 PROGRAM_ARGUMENTS = {"claude": b"--input-format", "codex": b"app-server"}
 
 
@@ -116,9 +118,13 @@ class WorkChain(ChainStack):
         ticks = {path.name: path.stat().st_size for path in self.lab.work.glob("*.ticks")}
         return self.lab.count_requests(), ticks
 
-    async def assert_still(self):
+    async def stay_idle(self, *, had_timer=False):
+        """Nothing signals that no turn follows, so give one the time to begin."""
+        await at(time.monotonic() + (TIMER_STILL_S if had_timer else STILL_S))
+
+    async def assert_still(self, *, had_timer=False):
         before = self.observe()
-        await at(time.monotonic() + STILL_S)
+        await self.stay_idle(had_timer=had_timer)
         assert self.observe() == before, self.lab._read_log()[-2:]
 
     def kill_agents(self, argument):
@@ -145,11 +151,13 @@ class WorkChain(ChainStack):
             assert self.kill_agents(PROGRAM_ARGUMENTS[self.agent] if is_program else b"-acp")
 
 
-@pytest_asyncio.fixture(
-    scope="module",
-    loop_scope="module",
-    params=["claude", "codex", "claude-sandbox", "codex-sandbox"],
+# A sandbox changes how the runner sees processes and how they die, so those tests repeat there.
+also_sandboxed = pytest.mark.parametrize(
+    "chain", ["claude", "codex", "claude-sandbox", "codex-sandbox"], indirect=True
 )
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=["claude", "codex"])
 async def chain(request):
     agent, _, sandbox = request.param.partition("-")
     with AgentLab() as lab:
@@ -165,6 +173,7 @@ async def chat(chain):
         print(*(post["body"][:400] for post in made.posts("")), sep="\n---\n")  # noqa: T201
 
 
+@also_sandboxed
 async def test_each_kind_of_work_is_listed_and_stays_stopped(chain, chat):
     agent = chain.agent
     await chat.ask(f"WORD-kept {in_background(agent, './job slow')} THEN{{{{one}}}}")
@@ -196,7 +205,7 @@ async def test_each_kind_of_work_is_listed_and_stays_stopped(chain, chat):
     await chat.ask("what do you remember?")
     await chat.final("remembered: kept")
     assert "./job slow" in chain.lab.read_notes("what do you remember?")
-    await chain.assert_still()
+    await chain.assert_still(had_timer=agent == "claude")
     assert await chat.command("!status") == "No open requests in this room."
     assert not chat.posts("was stopped")
 
@@ -212,13 +221,14 @@ async def test_new_ends_goals_and_timers_but_no_command(chain, chat):
     await chat.ask("!new")
     assert "job" not in (await chat.final("Ended: "))["body"]
     requests, ticks = chain.observe()
-    await at(time.monotonic() + STILL_S)
+    await chain.stay_idle(had_timer=chain.agent == "claude")
     assert chain.observe()[0] == requests
     assert chain.observe()[1]["server.ticks"] > ticks["server.ticks"]
     assert "./job server" in await chat.command("!status")
     assert await chat.command("!stop") == "Ended: the command `./job server`."
 
 
+@also_sandboxed
 async def test_a_stop_of_a_request_ends_its_subagent_and_spares_a_server(chain, chat):
     await chat.ask(in_background(chain.agent, "./job dev") + " THEN{{one}}")
     await chat.final("one")
@@ -243,7 +253,7 @@ async def test_a_task_that_is_stopped_at_a_limit_stays_stopped(chain, chat):
     requests = chain.lab.count_requests()
     await chat.ask("!stop")
     assert "site" not in (await chat.final("Ended: the command `./job checks`"))["body"]
-    await at(time.monotonic() + STILL_S)
+    await chain.stay_idle()
     assert "./job site" in await chat.command("!status")
     assert chain.lab.count_requests() == requests
     assert await chat.command("!stop") == "Ended: the command `./job site`."
@@ -263,6 +273,7 @@ async def test_a_subagents_usage_limit_is_a_failure(chain, chat):
     assert await chat.command("!status") == "No open requests in this room."
 
 
+@also_sandboxed
 @pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
 async def test_a_kill_between_two_calls_is_retried(chain, chat, victim):
     await chat.ask(f"RUN{{{{echo {victim}}}}} THEN{{{{all done}}}} HOLD{{{{{victim}}}}}")
@@ -288,6 +299,8 @@ async def test_a_kill_after_claude_has_stopped_its_server_is_retried(chain, chat
     await chat.person.until(lambda: chat.posts("Canceled") + chat.posts("was stopped"), "the stop")
 
 
+@also_sandboxed
+@pytest.mark.variant("kind")
 @pytest.mark.parametrize("kind", [in_background, in_subagent])
 @pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
 async def test_nothing_is_called_finished_without_its_marker(chain, chat, rng, kind, victim):
@@ -307,6 +320,7 @@ async def test_nothing_is_called_finished_without_its_marker(chain, chat, rng, k
     assert STARTED in chain.lab.read_notes(f"go on after {name}")
 
 
+@also_sandboxed
 async def test_the_end_of_a_command_causes_one_turn(chain, chat):
     earlier = len(chain.lab.prompts("Background work has ended"))
     await chat.ask(f"WORD-woken {in_background(chain.agent, './job check; exit 1')} THEN{{{{ok}}}}")
@@ -320,7 +334,7 @@ async def test_the_end_of_a_command_causes_one_turn(chain, chat):
     assert await chat.command("!status") == "No open requests in this room."
 
 
-@pytest.mark.parametrize("chain", ["codex", "codex-sandbox"], indirect=True)
+@pytest.mark.parametrize("chain", ["codex"], indirect=True)
 async def test_codex_is_not_woken_for_a_result_that_it_has_fetched(chain, chat):
     await chat.ask(in_background("codex", "./job polled") + " THEN{{one}}")
     await chat.final("one")
@@ -364,7 +378,7 @@ async def test_the_progress_message_says_how_long_opencode_has_been_silent():
             await person.until(count_notices, "both progress messages", 120)
 
 
-@pytest.mark.parametrize("chain", ["claude", "claude-sandbox"], indirect=True)
+@pytest.mark.parametrize("chain", ["claude"], indirect=True)
 async def test_a_wakeup_fires_or_is_refused_at_once(chain, chat):
     durable = call("CronCreate", cron="* * * * *", prompt="tick", durable=True)
     await chat.ask(durable)

@@ -23,13 +23,13 @@ def _found(backend: Backend) -> Backend:
     return backend
 
 
-@pytest.fixture(params=suites.mark_servers(PAIRS), ids=str)
+@pytest.fixture(params=suites.mark_servers("backend", PAIRS), ids=str)
 def backend(request: pytest.FixtureRequest) -> Backend:
     """Redis with RESP2, then Valkey with RESP3."""
     return _found(request.param)
 
 
-@pytest.fixture(params=suites.mark_servers(EVERY), ids=str)
+@pytest.fixture(params=suites.mark_servers("every_backend", EVERY), ids=str)
 def every_backend(request: pytest.FixtureRequest) -> Backend:
     """Each server with each protocol."""
     return _found(request.param)

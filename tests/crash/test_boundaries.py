@@ -17,6 +17,7 @@ def choose_suite(trial: Trial) -> pytest.MarkDecorator:
     return pytest.mark.suite("ci") if victim == owner else pytest.mark.suite("full")
 
 
+@pytest.mark.variant(every=8)
 @pytest.mark.parametrize(
     "trial",
     [pytest.param(one, id=one.name, marks=choose_suite(one)) for one in boundaries.trials()],

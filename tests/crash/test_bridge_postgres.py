@@ -114,6 +114,7 @@ async def play(bridge: Bridge, case: Case, ledger: Target) -> list[str]:
     return problems(case, case.ends, bridge.peers, rows, controls)
 
 
+@pytest.mark.variant(every=4)
 @pytest.mark.parametrize("kill", KILLS, ids=lambda kill: kill.name)
 async def test_postgres_is_killed_at_each_boundary(
     kill: Kill, server: PostgresServer, ledger: Target, at_point: AtPoint

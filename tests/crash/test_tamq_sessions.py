@@ -90,6 +90,7 @@ def stays(tamq: Armed, shown: Sequence[object]) -> str:
     return message_id
 
 
+@pytest.mark.variant("victim")
 @pytest.mark.parametrize("victim", ["tmux", "program"])
 @pytest.mark.parametrize("point", AT_SEND)
 def test_a_session_in_tmux_is_killed(tamq: Armed, tmp_path: Path, point: str, victim: str) -> None:
@@ -107,6 +108,7 @@ def test_a_session_in_tmux_is_killed(tamq: Armed, tmp_path: Path, point: str, vi
         taken_over(tamq, new.agent, message_id)
 
 
+@pytest.mark.variant("victim")
 @pytest.mark.parametrize("victim", ["host", "program"])
 @pytest.mark.parametrize("point", [*IN_THE_DAEMON, *IN_THE_HOST])
 def test_a_session_under_tamq_run_is_killed(

@@ -54,7 +54,7 @@ def test_unit(): pass
 def test_slow_unit(): pass
 """,
     "contract/test_b.py": """
-@pytest.fixture(params=suites.mark_servers("ab"))
+@pytest.fixture(params=suites.mark_servers("server", "ab"))
 def server(): pass
 @pytest.mark.suite("quick")
 def test_rule(server): pass
@@ -62,10 +62,30 @@ def test_long(server): pass
 @pytest.mark.suite("ci")
 @pytest.mark.parametrize("point", suites.mark_cases("xy", "y", pytest.mark.suite("quick")))
 def test_kill(point): pass
+@pytest.mark.suite("exhaustive")
+def test_hour(): pass
+@pytest.mark.parametrize("victim", ["owner", *suites.mark_variants("123456", every=3)])
+def test_victim(victim): pass
 """,
     "vm/test_c.py": "raise ImportError('a file without a marker was imported')",
 }
 QUICK_SAMPLES = {"unit", "rule[a]", "kill[y]"}
+CI_SAMPLES = {"slow_unit", "rule[b]", "kill[x]"}
+
+
+def collect(folder, arguments, samples=SAMPLES, **env):
+    """Return the names of the selected tests, or the error."""
+    for name, text in samples.items():
+        file = folder / "tests" / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"import pytest\nfrom tests import suites\n{text}")
+    for name in ("__init__.py", "conftest.py", "seeds.py", "suites.py", "../pyproject.toml"):
+        shutil.copy(ROOT / "tests" / name, folder / "tests" / name)
+    argv = [sys.executable, "-m", "pytest", "-q", "--collect-only", *arguments]
+    done = subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True)
+    if done.returncode:
+        return done.stdout + done.stderr
+    return set(re.findall(r"::test_(.*)", done.stdout))
 
 
 @pytest.mark.parametrize(
@@ -74,21 +94,30 @@ QUICK_SAMPLES = {"unit", "rule[a]", "kill[y]"}
         (None, [], QUICK_SAMPLES),
         (None, ["tests/"], QUICK_SAMPLES),
         (None, ["tests/unit"], {"unit", "slow_unit"}),
-        ("ci", [], {"slow_unit", "rule[b]", "kill[x]"}),
+        ("ci", [], CI_SAMPLES),
     ],
 )
 def test_pytest_selects_by_folder_and_marker(tmp_path, suite, arguments, selected):
-    for name, text in SAMPLES.items():
-        file = tmp_path / "tests" / name
-        file.parent.mkdir(parents=True)
-        file.write_text(f"import pytest\nfrom tests import suites\n{text}")
-    for name in ("__init__.py", "conftest.py", "seeds.py", "suites.py", "../pyproject.toml"):
-        shutil.copy(ROOT / "tests" / name, tmp_path / "tests" / name)
-    argv = [sys.executable, "-m", "pytest", "-q", "--collect-only", *arguments]
     env = {suites.VARIABLE: suite} if suite else {}
-    done = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert set(re.findall(r"::test_(.*)", done.stdout)) == selected
+    assert collect(tmp_path, arguments, **env) == selected
+
+
+def test_the_seed_chooses_only_among_variants(tmp_path):
+    arguments = ["tests/unit", "tests/contract", suites.SAMPLE_OPTION]
+    first, again, other = (collect(tmp_path, arguments, CORRAL_SEED=seed) for seed in "112")
+    assert first == again != other
+    chosen = first - QUICK_SAMPLES - CI_SAMPLES - {"victim[owner]"}
+    assert len(first) - len(chosen) == 7
+    assert sorted(name.partition("[")[0] for name in chosen) == ["long", "victim", "victim"]
+    assert len(collect(tmp_path, arguments[:-1])) == 16
+
+
+def test_a_marker_that_its_suite_would_miss_is_refused(tmp_path):
+    samples = {
+        "markers.py": 'quick = pytest.mark.suite("quick")',
+        "contract/test_d.py": "from tests.markers import quick\n@quick\ndef test_rule(): pass",
+    }
+    assert 'must itself have `suite("quick")`' in collect(tmp_path, ["tests/contract"], samples)
 
 
 OUTCOMES = """
@@ -219,7 +248,7 @@ def checkout(tmp_path, monkeypatch, capsys):
     for name in (seeds.VARIABLE, "CI", "PYTEST_ADDOPTS"):
         monkeypatch.delenv(name, raising=False)
     made = Checkout(capsys)
-    monkeypatch.setattr(stages, "STAGES", tuple(stages.Stage(name, 1) for name in ALL))
+    monkeypatch.setattr(stages, "STAGES", tuple(stages.Stage(name, 1, 2) for name in ALL))
     monkeypatch.setattr(stages, "run_stage", made.run_stage)
     monkeypatch.setattr(stages.signal, "signal", lambda *_: None)
     return made
@@ -236,6 +265,7 @@ def test_a_full_run_resumes_with_its_seed_until_every_stage_has_passed(checkout)
     assert checkout.test("--full") == ["unit"]
     assert (checkout.seed, checkout.status) == (seed, 0)
     assert "== lint\nskipped: it has passed on this commit with this seed" in checkout.printed
+    assert re.search(r"time +budget\nlint .* 0 s +120 s", checkout.printed)
     assert checkout.printed.endswith("\n6 passed, 0 failed, 0 skipped\n")
 
     assert checkout.test("--full") == ALL
@@ -280,7 +310,9 @@ def test_a_stage_that_ran_on_a_changed_tree_does_not_count(checkout):
     assert checkout.test("--full") == ALL
 
 
-@pytest.mark.parametrize("arguments", [ALL, ["--full", "-k", "a"], ["--full", "--", "--lf"]])
+@pytest.mark.parametrize(
+    "arguments", [ALL, ["--exhaustive"], ["--full", "-k", "a"], ["--full", "--", "--lf"]]
+)
 def test_only_whole_stages_of_a_full_run_count_or_are_skipped(checkout, arguments):
     checkout.test(*arguments)
     assert checkout.test("--full") == ALL

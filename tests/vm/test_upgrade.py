@@ -15,7 +15,8 @@ import pytest
 
 from corral import __version__
 from corral.local.servers import wait
-from tests.contract.compat.releases import extract_release, list_since
+from tests import suites
+from tests.contract.compat.releases import NEWEST, extract_release, list_since
 from tests.nix.render.places import OURS
 from tests.vm import container, timed_retry, unpushed_work
 from tests.vm.image import HERE, PREFIX, ROOT, image
@@ -216,7 +217,7 @@ class Guest:
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("release", HOSTS)
+@pytest.mark.parametrize("release", [*suites.mark_variants(list(HOSTS)[:-1]), NEWEST])
 def test_a_request_a_schedule_and_a_webhook_finish_after_the_switch(
     release, tmp_path, session_seed
 ):

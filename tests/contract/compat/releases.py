@@ -1,6 +1,8 @@
 """The files of earlier releases, from the repository's history."""
 
+import re
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -26,9 +28,27 @@ def list_since(first):
     return names[names.index(first) :]
 
 
-def mark_newest(first):
-    """Return the releases since `first` as a test's parameters. CI runs only the newest."""
-    return suites.mark_cases(list_since(first), NEWEST, pytest.mark.suite("ci"))
+def sample_since(first, *marks):
+    """Return the releases since `first` as a journey's parameters, with the marks on the newest.
+
+    Every run starts from the first, which introduced the journey's data, and from the newest.
+    """
+    *earlier, newest = list_since(first)
+    between = suites.mark_variants(earlier[1:], every=4)
+    return [*earlier[:1], *between, pytest.param(newest, marks=marks)]
+
+
+def sample_restores(first, in_ci):
+    """Return each release since `first`, in place and from a backup. The seed picks a backup."""
+    in_place = [(name, False) for name in list_since(first)]
+    restored = suites.mark_variants((name, True) for name in list_since(first))
+    return [*suites.mark_cases(in_place, (in_ci, False), pytest.mark.suite("ci")), *restored]
+
+
+def read_version(import_root):
+    return re.search(r'__version__ = "(.*)"', Path(import_root, "corral/__init__.py").read_text())[
+        1
+    ]
 
 
 def extract_release(name, folder, *paths):

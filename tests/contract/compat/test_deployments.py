@@ -4,7 +4,6 @@ Saved commands hold paths into the package, so the release's files must be gone 
 """
 
 import configparser
-import itertools
 import json
 import re
 import shlex
@@ -21,9 +20,8 @@ from corral.core.wire.push_line import LABEL
 from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import left_behind
-from tests import suites
 from tests.contract.agents import create_repository
-from tests.contract.compat.releases import NEWEST, extract_release, list_since, mark_newest
+from tests.contract.compat.releases import NEWEST, extract_release, sample_restores, sample_since
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_account import BOT, accept_chat, alice, ask, bot, server
 from tests.contract.local.test_chat_agent import completion, model_api
@@ -55,7 +53,7 @@ account_password_file = "password"
 """
 
 
-@pytest.fixture(params=list_since("0.4"))
+@pytest.fixture(params=sample_since("0.4"))
 def release(request):
     return request.param
 
@@ -134,14 +132,7 @@ def install_service(shell, url):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("release", "from_backup"),
-    suites.mark_cases(
-        itertools.product(list_since("0.4"), [False, True]),
-        (NEWEST, False),
-        pytest.mark.suite("ci"),
-    ),
-)
+@pytest.mark.parametrize(("release", "from_backup"), sample_restores("0.4", NEWEST))
 async def test_a_service_keeps_its_account_session_and_clone(
     release, shell, server, bot, alice, from_backup
 ):
@@ -187,7 +178,7 @@ async def test_a_service_keeps_its_account_session_and_clone(
     assert (shell.folder / "corral.toml").read_text() == config
 
 
-@pytest.mark.parametrize("release", mark_newest("0.5"))
+@pytest.mark.parametrize("release", sample_since("0.5", pytest.mark.suite("ci")))
 def test_a_sandboxed_agent_keeps_its_home_session_choices_and_clone(shell):
     folder = shell.folder
     for name in ("home", "work", "sessions"):
@@ -218,7 +209,7 @@ async def upload(person, room, name):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", list_since("0.6"))
+@pytest.mark.parametrize("release", sample_since("0.6"))
 async def test_a_chat_keeps_its_upload_its_offer_and_the_way_back(shell, server, bot, alice):
     folder = shell.folder
     (folder / "password").write_text(BOT_PASSWORD)
@@ -252,7 +243,7 @@ async def test_a_chat_keeps_its_upload_its_offer_and_the_way_back(shell, server,
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", list_since("0.6"))
+@pytest.mark.parametrize("release", sample_since("0.6"))
 @pytest.mark.parametrize("from_backup", [False, True])
 def test_a_gateway_keeps_its_certificate_and_token(shell, from_backup):
     def read_access():
@@ -334,7 +325,7 @@ projects.shop = {{ path = "shop", token_env = "SHOP_TOKEN", forge = "github" }}
 """
 
 
-@pytest.mark.parametrize("release", mark_newest("0.9"))
+@pytest.mark.parametrize("release", sample_since("0.9", pytest.mark.suite("ci")))
 def test_a_pushed_branch_is_reported_once_and_followed_to_its_merge(release, shell):
     """Its push journal, merge record and short clone cross both ways."""
     user = Shell(shell.folder / "work", shell.env)

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from tests.contract.agents import create_repository
-from tests.contract.compat.releases import mark_newest
+from tests.contract.compat.releases import sample_since
 from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
 from tests.contract.compat.test_open_work import Service, ask, fail_at_limit
 from tests.contract.local.test_several_machines import AgentRoom
@@ -38,7 +38,7 @@ async def check_files(chat, name):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", mark_newest("0.8"))
+@pytest.mark.parametrize("release", sample_since("0.8", pytest.mark.suite("ci")))
 async def test_each_chat_keeps_its_home_session_hosts_and_work_record(shell):
     ready_to_start()
     async with AsyncExitStack() as stack:

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from corral.local.servers import wait
-from tests.contract.compat.releases import list_since
+from tests.contract.compat.releases import sample_since
 from tests.contract.compat.test_stores import ask, release
 from tests.contract.compat.test_upgrade import wait_for_requests
 from tests.contract.local.kit import WAIT_S, Shell
@@ -18,7 +18,7 @@ from tests.harness.console import Console
 
 __all__ = ["release"]  # a fixture
 
-pytestmark = pytest.mark.parametrize("release", list_since("0.4"), indirect=True)
+pytestmark = pytest.mark.parametrize("release", sample_since("0.4"), indirect=True)
 
 FLAGS = ("--bridge", "--webhook=ci=Look", "--schedule=yearly=cron 0 0 29 2 * Report.")
 COMMANDS = {

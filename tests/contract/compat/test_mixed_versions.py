@@ -15,7 +15,7 @@ from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.stack.topology import private_base
 from corral.local.testing import acp_scripted
-from tests.contract.compat.releases import list_since
+from tests.contract.compat.releases import read_version, sample_since
 from tests.contract.compat.test_stores import release
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_several_machines import AgentRoom, count_prompts
@@ -129,11 +129,9 @@ def start_agents(stack, *options, config=LOCAL, **variables):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("release", "version"), [(name, name) for name in list_since("0.6")], indirect=["release"]
-)
+@pytest.mark.parametrize("release", sample_since("0.6"), indirect=True)
 @pytest.mark.parametrize("old_side", ["bridge", "gateway"])
-def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, version, old_side):
+def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, old_side):
     ready_to_start()
     variables = {"bridge": {}, "gateway": {}, old_side: {"PYTHONPATH": release}}
     with ExitStack() as stack:
@@ -144,7 +142,7 @@ def test_a_bridge_works_with_the_other_releases_pinned_gateway(release, version,
         findings = bridge.run("doctor").stdout
         assert findings.endswith(" 0 failed\n")
         assert "task_timeout_s" not in findings
-        is_supported = old_side == "bridge" or version in list_since("0.7")
+        is_supported = old_side == "bridge" or read_version(release) != "0.6.0"
         asyncio.run(set_mode_first(bridge, agents, is_supported=is_supported))
 
 
@@ -218,13 +216,11 @@ def test_each_bridge_works_with_the_other_releases_gateway(release):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("release", "version"), [(name, name) for name in list_since("0.8")], indirect=["release"]
-)
+@pytest.mark.parametrize("release", sample_since("0.8"), indirect=True)
 @pytest.mark.parametrize("old_side", ["bridge", "runner"])
-def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, version, old_side):
+def test_a_bridge_retries_the_failures_of_the_other_releases_runner(release, old_side):
     reset = datetime.now(UTC) + timedelta(hours=2)
-    waits_out_rate_limits = old_side == "bridge" or version != "0.8"
+    waits_out_rate_limits = old_side == "bridge" or read_version(release) != "0.8.0"
     notices = {
         "529 overloaded": "I will keep trying",
         f"You hit your limit, resets {reset:%I:%M%p} (UTC)": "I will continue at",

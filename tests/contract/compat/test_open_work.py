@@ -20,7 +20,7 @@ from corral.runner.handoff.commands import NO_OFFER
 from tests.contract.bridge.ledger.test_automatic_retries import DUE as RETRY_DUE
 from tests.contract.bridge.ledger.test_automatic_retries import WAITING
 from tests.contract.bridge.ledger.test_timed_retries import DUE
-from tests.contract.compat.releases import list_since
+from tests.contract.compat.releases import sample_since
 from tests.contract.compat.test_deployments import roll_back, run_unit, shell, upgrade
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_several_machines import AgentRoom
@@ -270,7 +270,7 @@ async def finish_rolled_back_retries(service, release):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("release", list_since("0.7"))
+@pytest.mark.parametrize("release", sample_since("0.7"))
 async def test_retries_and_background_work_of_two_people_cross_both_ways(release, shell):
     ready_to_start()
     async with AsyncExitStack() as stack:

@@ -1,7 +1,6 @@
 """A release writes its stores and is killed. The current code finishes the work from them."""
 
 import asyncio
-import itertools
 import json
 import re
 import subprocess
@@ -21,7 +20,13 @@ from corral.local.servers.matrix_client import shown
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from tests import suites
-from tests.contract.compat.releases import NEWEST, RELEASES, extract_release, mark_newest
+from tests.contract.compat.releases import (
+    NEWEST,
+    RELEASES,
+    extract_release,
+    sample_restores,
+    sample_since,
+)
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.crash.tamq_kit import Armed, Pane
 from tests.harness.bridge.homeserver import ready_to_start
@@ -160,9 +165,7 @@ def open_shells(release, folder):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("release", "from_backup"),
-    suites.mark_cases(
-        itertools.product(RELEASES, [False, True]), ("0.1", False), pytest.mark.suite("ci")
-    ),
+    sample_restores("0.1", "0.1"),
     indirect=["release"],
 )
 def test_open_work_finishes_and_finished_work_stays(release, reachable, from_backup):
@@ -213,7 +216,7 @@ async def approve(shell, question):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", mark_newest("0.2"), indirect=True)
+@pytest.mark.parametrize("release", sample_since("0.2", pytest.mark.suite("ci")), indirect=True)
 def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
     ready_to_start()
     base, old, new = open_shells(release, reachable)

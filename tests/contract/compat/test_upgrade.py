@@ -10,7 +10,7 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
-from tests.contract.compat.releases import list_since
+from tests.contract.compat.releases import read_version, sample_since
 from tests.contract.compat.test_stores import ask, release  # noqa: F401
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.harness.bridge.homeserver import ready_to_start
@@ -81,17 +81,13 @@ async def read_replies(shell):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("release", "version"),
-    [(name, f"{name}.0") for name in list_since("0.3")],
-    indirect=["release"],
-)
+@pytest.mark.parametrize("release", sample_since("0.3"), indirect=True)
 def test_a_request_a_schedule_and_a_webhook_finish_and_the_backup_rolls_back(
     release,  # noqa: F811
-    version,
     reachable,
 ):
     ready_to_start()
+    version = read_version(release)
     new = Shell(reachable)
     old = Shell(reachable, new.env | {"PYTHONPATH": release})
     assert version in old.run("--version").stdout

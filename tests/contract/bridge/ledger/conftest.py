@@ -74,7 +74,7 @@ def postgres_servers() -> Iterator[Servers]:
 
 
 @pytest.fixture(
-    params=suites.mark_servers(reversed(postgres.MAJORS)), ids=lambda major: f"pg{major}"
+    params=suites.mark_servers("target", reversed(postgres.MAJORS)), ids=lambda major: f"pg{major}"
 )
 def target(request: pytest.FixtureRequest, postgres_servers: Servers) -> Target:
     """An empty ledger in each version of PostgreSQL."""

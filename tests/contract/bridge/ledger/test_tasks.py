@@ -33,12 +33,12 @@ from tests.contract.bridge.ledger.test_automatic_retries import (
     make_due,
     may_respond,
     oversleep,
-    quick,
 )
 from tests.unit.bridge.sample_events import reply
 
 __all__ = ["gateway", "may_respond"]
 pytestmark = pytest.mark.suite("ci")
+quick = pytest.mark.suite("quick")
 POSTED = "SELECT count(*) = count(done_at) FROM bridge_room_notices"
 PUSH = "reply push"
 FORK = "reply use the fork"

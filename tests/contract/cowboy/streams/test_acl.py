@@ -69,7 +69,7 @@ class Deployment:
         return log
 
 
-@pytest.fixture(scope="module", params=suites.mark_servers(["redis", "valkey"]))
+@pytest.fixture(scope="module", params=suites.mark_servers("deployment", ["redis", "valkey"]))
 def deployment(request: pytest.FixtureRequest) -> Iterator[Deployment]:
     _, binary = find_server(request.param)
     base = private_base()
