@@ -72,7 +72,7 @@ async def test_a_task_passes_three_limits_and_a_five_minute_outage(patient_lab, 
         await wait_for_step(4)
         with lab.outage(status):
             gate.touch()
-            await at(time.monotonic() + OUTAGE_S)
+            await at(time.monotonic() + OUTAGE_S)  # the agent's own retries run out meanwhile
         await until_async(skip_backoff, PATIENCE_S, "the last step")
         gate.touch()
         await room.final("all done")

@@ -119,8 +119,8 @@ class WorkChain(ChainStack):
         return self.lab.count_requests(), ticks
 
     async def stay_idle(self, *, had_timer=False):
-        """Nothing signals that no turn follows, so give one the time to begin."""
-        await at(time.monotonic() + (TIMER_STILL_S if had_timer else STILL_S))
+        seconds = TIMER_STILL_S if had_timer else STILL_S
+        await at(time.monotonic() + seconds)  # nothing signals that no turn follows
 
     async def assert_still(self, *, had_timer=False):
         before = self.observe()

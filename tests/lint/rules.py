@@ -66,7 +66,11 @@ def addresses(text: str) -> list[str]:
 
 
 def sleeps(text: str) -> list[str]:
-    """`sleep(0)`, which only lets others run, is no waiting."""
+    """`sleep(0)`, which only lets others run, is no waiting.
+
+    `at(monotonic() + …)` is one, unless it paces a loop, is a seeded moment, or its line has a
+    comment that says why nothing can be waited for.
+    """
     tree = ast.parse(text)
     bare = {
         alias.asname or alias.name
@@ -75,11 +79,19 @@ def sleeps(text: str) -> list[str]:
         for alias in node.names
         if alias.name == "sleep"
     }
-    return [
-        f"{call.lineno}: {ast.unparse(call)}"
-        for call in ast.walk(tree)
-        if isinstance(call, ast.Call) and _is_sleep(call, bare) and not _is_zero(call)
-    ]
+    calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+    found = [call for call in calls if _is_sleep(call, bare) and not _is_zero(call)]
+    loops = [node for node in ast.walk(tree) if isinstance(node, ast.For | ast.While)]
+    in_loops = {node for loop in loops for node in ast.walk(loop)}
+    lines = text.split("\n")
+    delays = [call for call in calls if _is_delay(call) and call not in in_loops]
+    found += [call for call in delays if "  # " not in lines[call.lineno - 1]]
+    return [f"{call.lineno}: {ast.unparse(call)}" for call in found]
+
+
+def _is_delay(call: ast.Call) -> bool:
+    source = ast.unparse(call) if ast.unparse(call.func).rpartition(".")[2] == "at" else ""
+    return "monotonic() +" in source and "rng." not in source
 
 
 def _is_sleep(call: ast.Call, bare: set[str]) -> bool:

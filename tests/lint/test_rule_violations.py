@@ -70,6 +70,7 @@ def test_paths_of_every_machine_are_no_violation(text: str) -> None:
         "import asyncio\nasync def f():\n    await asyncio.sleep(0.1)\n",
         "from asyncio import sleep\nasync def f():\n    await sleep(1)\n",
         "from time import sleep as nap\nnap(2)\n",
+        "async def f():\n    await wait.at(time.monotonic() + 90)\n",
     ],
 )
 def test_sleeps(text: str) -> None:
@@ -78,6 +79,7 @@ def test_sleeps(text: str) -> None:
 
 def test_letting_others_run_is_no_sleep() -> None:
     assert not rules.sleeps("import asyncio\nasync def f():\n    await asyncio.sleep(0)\n")
+    assert not rules.sleeps("while f():\n    at(monotonic() + 1)\nat(monotonic() + 1)  # why\n")
     assert not rules.sleeps("agent = 'import time; time.sleep(5)'\n")
 
 

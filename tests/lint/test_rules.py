@@ -13,8 +13,8 @@ from tests.lint import links, repository, rules
 
 pytestmark = pytest.mark.suite("ci")
 
-# Tests wait for a condition. These files are no tests but agents that are scripted to be slow.
-MAY_SLEEP = frozenset({"tests/harness/a2a/fasta2a_agent.py", "tests/harness/a2a/sdk_agent.py"})
+# Tests wait for a condition. These are no tests, but benchmarks and deliberately slow agents.
+MAY_SLEEP = ("tests/harness/a2a/fasta2a_agent.py", "tests/harness/a2a/sdk_agent.py", "tests/bench/")
 
 # The modules that set up connections, and begin and end transactions.
 OWN_TRANSACTIONS = {
@@ -53,7 +53,11 @@ def test_no_registry_address_and_no_path_of_one_machine() -> None:
 
 
 def test_tests_wait_for_conditions_instead_of_sleeping() -> None:
-    paths = [path for path in repository.under("tests") if repository.name(path) not in MAY_SLEEP]
+    paths = [
+        path
+        for path in repository.under("tests")
+        if not repository.name(path).startswith(MAY_SLEEP)
+    ]
     assert_none(violations(paths, rules.sleeps))
 
 

@@ -414,7 +414,7 @@ class Handler(BaseHTTPRequestHandler):
         elif role == "tool":
             self.respond(Response([f"tool result: {text[:400]}"]), body)
         else:
-            asyncio.run(at(time.monotonic() + number("DELAY", text) / 1000))
+            asyncio.run(at(time.monotonic() + number("DELAY", text) / 1000))  # a slow model
             is_requested = call and call.tool and not call.id.startswith(SEARCH_ID)
             if is_requested and (explanation := argument("SAY", text)):
                 call.chunks = [explanation]

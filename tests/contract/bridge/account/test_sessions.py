@@ -57,7 +57,7 @@ async def test_tokens_that_expire_in_seconds_are_refreshed_without_a_login():
             tokens.add(await stack.value(TOKEN))
         async with stack.down():
             await alice.say(room, "while it was down")
-            await wait.at(time.monotonic() + 2)
+            await wait.at(time.monotonic() + 2)  # the token expires
             assert "device_unpublished" not in await stack.findings("doctor")
         await alice.sees(room, GHOST, "while it was down")
         assert (stack.logins(), await stack.device()) == (1, device)

@@ -106,7 +106,7 @@ async def test_a_call_that_blocks_past_the_request_timeout_keeps_its_answer(one_
     @web.middleware
     async def delay(request, handler):
         if b"SendMessage" in await request.read():
-            await at(time.monotonic() + 3)
+            await at(time.monotonic() + 3)  # an agent that is slower than the timeout
         return await handler(request)
 
     application = agent.application()
