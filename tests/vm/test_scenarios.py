@@ -18,11 +18,12 @@ from tests.vm.conftest import SECONDS
 
 SIDE_BY_SIDE = 2
 # Longest first, so that none is left alone at the end.
-IN_MACHINES = (
-    *("isolation", "chain_clock", "power", "first_boot", "network", "operator", "denials"),
-    *("full_disk", "limits"),
-)
-NAMES = [*IN_MACHINES, *(name for name in scenario.names() if name not in IN_MACHINES)]
+NEED_KERNEL = ("chain_clock", "power", "network", "operator", "limits")
+# These pass in a container, which can hide a unit setting that a real kernel would enforce.
+REPEATED_IN_VM = ("isolation-vm", "first_boot-vm", "denials-vm", "full_disk-vm")
+IN_MACHINES = (*REPEATED_IN_VM, *NEED_KERNEL)
+NAMES = [*NEED_KERNEL, *(name for name in scenario.names() if name not in NEED_KERNEL)]
+EXHAUSTIVE = [pytest.param(name, marks=pytest.mark.suite("exhaustive")) for name in REPEATED_IN_VM]
 
 
 @dataclass(frozen=True)
@@ -43,13 +44,13 @@ def runs(
     request: pytest.FixtureRequest, session_seed: int, no_containers: str
 ) -> Iterator[dict[str, Future[Ended]]]:
     """The scenarios that were chosen, all started here."""
-    chosen = {
+    chosen = [
         item.callspec.params["name"]
         for item in request.session.items
         if isinstance(item, pytest.Function) and item.function is test_scenario
-    }
+    ]
     if no_containers:
-        chosen &= {*IN_MACHINES}
+        chosen = [name for name in chosen if name in IN_MACHINES]
     begun: list[scenario.Run] = []
     interrupted = threading.Event()
 
@@ -64,12 +65,13 @@ def runs(
         kept = scenario.run(one, session_seed, lines.append, note)
         return Ended(kept, lines, time.monotonic() - began)
 
-    ready = [
-        scenario.named(name, contained=name not in IN_MACHINES) for name in NAMES if name in chosen
-    ]
+    ready = {
+        name: scenario.named(name.removesuffix("-vm"), contained=name not in IN_MACHINES)
+        for name in chosen
+    }
     pool = ThreadPoolExecutor(SIDE_BY_SIDE)
     try:
-        yield {one.name: pool.submit(ended, one) for one in ready}
+        yield {name: pool.submit(ended, one) for name, one in ready.items()}
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
         interrupted.set()
@@ -79,7 +81,7 @@ def runs(
 
 
 @pytest.mark.timeout(0)  # it waits for other scenarios too; each step has its own timeout
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", [*EXHAUSTIVE, *NAMES])
 def test_scenario(
     name: str,
     runs: dict[str, Future[Ended]],

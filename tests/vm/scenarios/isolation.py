@@ -1,6 +1,6 @@
 """Two people share an isolated agent, which asks for a host, pushes, and survives a SIGKILL.
 
-It needs a VM, because a container can hide the unit settings that stop bubblewrap.
+Run it in a VM after changing the unit: a container can hide the settings that stop bubblewrap.
 """
 
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
