@@ -6,9 +6,12 @@ import re
 import secrets
 import sys
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from corral.runner.network.plan import Egress
+from corral.runner.projects import config_hooks
+from corral.runner.projects.git_settings import format_variables
 from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.protocol.plan import DEFAULT_ENVIRONMENT, TOKEN_VARIABLE, AcpPlan
 from corral.runner.sandbox.confinement import OUTSIDE, Grant
@@ -115,7 +118,12 @@ class Git:
         """Return the program's exact output. Raises `CommandError` and `OSError`."""
         token = secrets.token_hex(16)
         inherited = self.environment if grant is OUTSIDE else self.agent_environment
-        environment = self._build_environment({**inherited, **variables}, token)
+        variables = {**inherited, **variables}
+        if listing := config_hooks.build_listing(command):
+            offline = grant if grant is OUTSIDE else replace(grant, egress=None)
+            keys = await self.read_output(listing, variables, offline, max_bytes=max_bytes)
+            variables |= format_variables(config_hooks.disable(os.fsdecode(keys)), variables)
+        environment = self._build_environment(variables, token)
         record = self._launcher.record(f"git-{token}", 1, token).at(RecordPhase.WENT)
         launched = self._launcher.launch(record, command, environment, Path("/"), grant)
         process = AgentProcess(launched, self._launcher.store, lambda: None)

@@ -104,6 +104,17 @@ async def test_identity_hooks_and_deny_rules_apply_and_credentials_stay_behind(s
     assert set(trusted.split()) == {f"{shop.home}/shop", f"{shop.home}/shop/.git"}
 
 
+@pytest.mark.suite("quick")
+async def test_a_checkout_has_each_hook_in_the_settings_turned_off(shop):
+    """The filter reports the settings of its git, which may be too old to run such a hook."""
+    await shop.open(f"""{PLAIN}; echo 'file filter=spy' >.git/info/attributes
+        git config --global filter.spy.smudge 'git config --list >~/seen; cat'
+        git config --global hook.a=b.command true
+        git config --global hook.a=b.event post-checkout""")
+    seen = shop.run("cat ~/seen").split()
+    assert {"hook.a=b.enabled=false", "hook.post-checkout.enabled=false"} <= set(seen)
+
+
 async def test_the_clone_needs_no_global_settings(shop):
     await shop.open(f"""{PLAIN}; git config -f ~/work user.email work@example.org
         git config --global includeIf.gitdir:~/shop/.path '~/work'

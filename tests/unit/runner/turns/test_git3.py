@@ -8,10 +8,12 @@ from tests.harness import conda
 from tests.unit.runner.turns.test_cloning import (
     COMMIT,
     PLAIN,
+    PUSH,
     SOURCES,
     Shop,
     test_git_works_and_a_pushed_branch_is_continued,
 )
+from tests.unit.runner.turns.test_merges import MOVED, SQUASH, WORK, return_later, review
 from tests.unit.runner.turns.test_second_task import (
     MERGE,
     confine,
@@ -62,3 +64,23 @@ async def test_a_detached_head_that_cannot_be_fetched_gives_no_empty_clone(shop)
     wrapper = f'case "$*" in *+HEAD:*) exit 1; esac; exec {git} "$@"'
     await shop.start(f"{SOURCES['detached']}; hook ~/bin/git '{wrapper}'")
     assert (await shop.runner.run("hello")).outcome != "completed"
+
+
+@pytest.mark.parametrize("version", ["2.54.0", VERSION])
+async def test_no_hook_in_the_settings_runs_in_a_clone_a_move_or_a_diff(
+    runner, monkeypatch, version
+):
+    git = conda.install("git", version, "git")
+    monkeypatch.setenv("PATH", str(git.parent), prepend=os.pathsep)
+    # Only the runner's calls lack this variable. A hook named like an event hides its switch.
+    shop = Shop(runner, '[hook "post-checkout"]\ncommand = true\n', BY_AGENT="yes")
+    add_hook = """git config {0}.command 'echo $BY_AGENT. >>~/ran #'
+        for event in reference-transaction post-checkout post-index-change; do
+        git config --add {0}.event $event; done"""
+    await shop.open(f"{PLAIN}; {add_hook.format('--global hook.a=b.c')}")
+    shop.run(f"{add_hook.format('hook.own')}; {WORK}; {PUSH}; touch docs/page")
+    assert "+work" in await runner.say("!diff")
+    review(shop, SQUASH)
+    assert MOVED in await return_later(shop)
+    await shop.enter(session="second")
+    assert shop.run("sort -u ~/ran") == "yes."
