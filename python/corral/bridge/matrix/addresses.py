@@ -1,5 +1,6 @@
 """Find the room that an operator has named: `!id`, `#alias`, or `@user` for a direct chat."""
 
+import math
 from typing import Final
 
 from mautrix.api import Path
@@ -17,7 +18,7 @@ async def resolve_room(
 ) -> str | Problem:
     """Return the id of a room that the ghost has joined, after any upgrades of that room.
 
-    `known` is an earlier result, which is preferred among several direct chats.
+    Among several direct chats, it is the earlier result `known`, or else the oldest.
     """
     room_id = address
     if address.startswith("@"):
@@ -49,30 +50,44 @@ async def _find_direct_chat(
     if known:  # this is repeated every minute, and a search grows with the ghost's rooms
         room = await directory.get(known)
         is_joined = isinstance(room, Room) and ghost in room.ghosts
-        if is_joined and await _is_chat_with(client, ghost, known, room, user):
+        if is_joined and await _is_chat_with(client, ghost, known, room, user) is True:
             return known
     joined = await client.get(ghost, Path.v3.joined_rooms)
     if not isinstance(joined, dict):
         return joined
     room_ids: list[str] = [item for item in as_list(joined.get("joined_rooms")) if as_id(item)]
-    room_ids.sort(key=lambda room_id: (room_id != known, room_id))  # `known` first
+    rooms: dict[str, Room] = {}
     missing: Problem = Forbidden("no_direct_chat")
     for room_id in room_ids:
         room = await directory.get(room_id)
-        if not isinstance(room, Room | Forbidden):
-            if room_id == known or not isinstance(room, Unreachable):
-                return room
+        if isinstance(room, Room):
+            rooms[room_id] = room
+        elif isinstance(room, Unreachable) and room_id != known:
             missing = room  # one broken room must not hide the chat
-        if await _is_chat_with(client, ghost, room_id, room, user):
+        elif not isinstance(room, Forbidden):
+            return room
+
+    def rank(room_id: str) -> tuple[bool, float, str]:
+        return room_id != known, rooms[room_id].created_ms or math.inf, room_id
+
+    for room_id in sorted(rooms, key=rank):
+        is_chat = await _is_chat_with(client, ghost, room_id, rooms[room_id], user)
+        if not isinstance(is_chat, bool):  # the caller would stay in the next best chat
+            return is_chat
+        if is_chat:
             return room_id
     return missing
 
 
 async def _is_chat_with(
     client: MatrixRooms, ghost: str, room_id: str, room: Room | Problem, user: str
-) -> bool:
+) -> bool | Problem:
     # Only a room that never had a third member: a former one may be able to return.
     if not isinstance(room, Room) or room.direct_since_ms != 0 or room.successor is not None:
         return False
+    if room.people and user not in room.people:
+        return False
     members = await client.joined_members(ghost, room_id)
-    return isinstance(members, frozenset) and user in members
+    if members is None or isinstance(members, Forbidden):
+        return False
+    return user in members if isinstance(members, frozenset) else members

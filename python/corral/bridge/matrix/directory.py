@@ -47,6 +47,7 @@ class Room:
     # All but the ghosts who were ever there or invited, until they exceed PEOPLE_MAX. It includes
     # service members, because a room can call anybody that. It is empty if they are unknown.
     people: set[str] = field(default_factory=set, compare=False)
+    created_ms: int | None = field(default=None, compare=False)
 
     @property
     def bridged(self) -> bool:
@@ -177,6 +178,7 @@ class RoomDirectory:
         if complete:
             members = [event for event in events if event.get("type") == "m.room.member"]
             self._add_people(room, members)
+            room.created_ms = _read_creation_ms(events)
         services = room.portal.service_members - self._ghosts.keys()
         room.members_min = len(joined - services)
         if room.members_min == DIRECT_MEMBERS and len(room.ghosts) == 1:
@@ -195,6 +197,13 @@ class RoomDirectory:
             user = str(event.get("state_key"))
             if user not in self._ghosts and len(room.people) <= PEOPLE_MAX:
                 room.people.add(user)
+
+
+def _read_creation_ms(events: list[dict[str, Any]]) -> int | None:
+    for event in events:
+        if event.get("type") == "m.room.create" and event.get("state_key") == "":
+            return as_int(event.get("origin_server_ts"))
+    return None
 
 
 def _alone_since_ms(members: list[dict[str, Any]]) -> int | None:

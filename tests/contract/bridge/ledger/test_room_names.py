@@ -8,10 +8,11 @@ from corral.bridge import service
 from corral.bridge.ledger import listing, room_names
 from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.ports import Unreachable
 from corral.bridge.scheduler.admin import list_schedules
 from corral.core.clock import wall_ms
 from corral.core.diagnosis.listing import Query
-from tests.contract.bridge.ledger.chat import DIRECT, PATIENCE_S
+from tests.contract.bridge.ledger.chat import DIRECT, PATIENCE_S, SCOUT
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM
 from tests.contract.bridge.ledger.stub_homeserver import refuse
 
@@ -90,6 +91,34 @@ async def test_a_known_direct_chat_is_confirmed_without_a_search(chat):
         assert await resolve_room(client, directory, "scout", ALICE, ROOM) == DIRECT
         missing = await resolve_room(client, directory, "scout", BOB, DIRECT)
     assert missing.code == "no_direct_chat"
+
+
+async def test_a_declared_schedule_takes_the_oldest_direct_chat_and_stays_there(chat):
+    async def start():
+        digest = {"when": "every 1h", "agent": "scout", "room": ALICE, "prompt": "reply x"}
+        await chat.stop()
+        await chat.ledger.execute("UPDATE bridge_schedules SET address = NULL")
+        await chat.start(schedules={"digest": digest})
+        return await chat.wait_for_row("SELECT room_id FROM bridge_schedules WHERE address > ''")
+
+    newer = "!a:example.org"
+    chat.server.create_room(newer, ALICE, SCOUT)
+    assert await start() == DIRECT
+    chat.server.create_room("!0:example.org", ALICE, SCOUT)
+    assert await start() == DIRECT
+    await chat.ledger.execute("UPDATE bridge_schedules SET room_id = $1", newer)  # as 0.9 chose
+    assert await start() == newer
+
+
+@pytest.mark.parametrize("known", ["", DIRECT])
+async def test_a_failed_request_does_not_select_another_direct_chat(chat, known):
+    chat.server.create_room("!z:example.org", ALICE, SCOUT)
+    await chat.start()
+    async with service.open_rooms(chat.bridge.settings) as client:
+        directory = RoomDirectory(client)
+        await directory.get(DIRECT)
+        chat.server.responses[f"{DIRECT}/joined_members"] = lambda: refuse(502, "M_UNKNOWN")
+        assert isinstance(await resolve_room(client, directory, "scout", ALICE, known), Unreachable)
 
 
 async def test_the_endpoint_reveals_nothing_and_reads_no_other_room(chat):
