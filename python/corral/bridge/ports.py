@@ -60,6 +60,7 @@ class TaskView:
     reports_progress: bool | None = None  # None: the agent does not say
     own_turns: int = 0  # of late output: the turns that its agent has started by itself
     auto_continue: bool = False  # the agent says that it has this setting
+    approval_id: str | None = field(default=None, compare=False)  # stays after an unclear answer
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,9 +22,11 @@ import redis.asyncio
 
 from corral import programs
 from corral.bridge.domain import Reason
+from corral.bridge.incoming import NoticeKind
 from corral.bridge.matrix.messages import (
     CONTINUED,
     NOTICES,
+    OUR_ID,
     PARTIAL,
     PLACEHOLDER,
     SEPARATE,
@@ -51,9 +53,20 @@ STARTING_S = 5.0  # time for a `corral up` that has just started to take its loc
 LEDGER_POLL_S = 1.0
 LEDGER_TIMEOUT_S = 60.0
 SQL = load_sql("corral.local", "sql/say.sql")
-Query = Callable[[str, str], Awaitable[dict[str, Any]]]
+Query = Callable[..., Awaitable[dict[str, Any]]]
 Route = Callable[[argparse.Namespace, Path, str, Output], Awaitable[None]]
 FILE_TYPES = ("m.file", "m.image", "m.audio", "m.video")
+# These notices stand in for a reply. Others are the reply to a command.
+HINT_KINDS = (
+    NoticeKind.AGENT_REMOVED,
+    NoticeKind.ASIDE,
+    NoticeKind.AUTH_FAILED,
+    NoticeKind.BEHIND_QUESTION,
+    NoticeKind.HELD,
+    NoticeKind.HOW_TO_ANSWER,
+    NoticeKind.NEAR_MISS,
+    NoticeKind.RETRY_UNCLEAR,
+)
 
 
 @dataclass
@@ -70,6 +83,7 @@ class Conversation:
     asked: str = ""  # the event id of the last mention
     request: str = ""  # the same, or the id of the request whose question that mention answered
     output: Output = field(default_factory=Output)
+    post_id: str = ""  # the bridge's own id of the last event
     _ours: set[str] = field(default_factory=set)
     _printed: set[str] = field(default_factory=set)
 
@@ -85,8 +99,13 @@ class Conversation:
         self.asked = self.request = self.output.message_id = asked
         self._ours = {asked}
         self._printed = set()
+        return await self.listen()
+
+    async def listen(self) -> str:
+        """Print each related event until one may be the last, and return its text."""
         while True:
             event = await self._next()
+            self.post_id = event["content"].get(OUR_ID, "")
             self._printed.add(event["event_id"])
             self._ours.add(event["event_id"])
             body = shown(event)
@@ -242,17 +261,11 @@ async def _say_in_room(
         )
         ledger = partial(_query_ledger, directory, agent)
         tasks: list[asyncio.Task[object]] = [
-            asyncio.create_task(talk.hold(given.text)),
+            asyncio.create_task(_wait_for_outcome(talk, ledger, given.text)),
             asyncio.create_task(_wait_for_silence(talk, ledger)),
         ]
         try:
             await next(asyncio.as_completed(tasks))  # whichever ends first
-            # The reason of a job is committed before its last message is sent.
-            if output.outcome == say_output.ANSWERED:
-                row = await wait.until_async(
-                    partial(ledger, "reason", talk.request), LEDGER_TIMEOUT_S, "the bridge's ledger"
-                )
-                output.outcome = row["reason"] or say_output.ANSWERED
         finally:
             for task in tasks:
                 task.cancel()
@@ -280,16 +293,36 @@ async def _enter_room(person: Person, localpart: str, *, is_declared: bool) -> s
     return room_id
 
 
-async def _query_ledger(directory: Path, agent: str, query: str, event_id: str) -> dict[str, Any]:
+async def _query_ledger(directory: Path, agent: str, query: str, *ids: str) -> dict[str, Any]:
     """Return one row, or nothing while PostgreSQL is unavailable."""
     with suppress(OSError, asyncpg.PostgresError, asyncpg.InterfaceError):
         connection = await asyncpg.connect(files.read_secret(directory / "database"))
         try:
-            row = await connection.fetchrow(SQL[query], event_id, agent)
-            return dict(row) if row else {"reason": None}
+            row = await connection.fetchrow(SQL[query], agent, *ids)
+            return dict(row or {})
         finally:
             connection.terminate()
     return {}
+
+
+async def _wait_for_outcome(talk: Conversation, ledger: Query, text: str) -> None:
+    """Send the message, and let the ledger tell its reply from the bridge's other posts."""
+    output = talk.output
+    await talk.hold(text)
+    while output.outcome == say_output.ANSWERED:
+        read = partial(ledger, "outcome", talk.asked, talk.request, talk.post_id)
+        row = await wait.until_async(read, LEDGER_TIMEOUT_S, "the bridge's ledger")
+        kind = row["notice_kind"]
+        if kind in HINT_KINDS:
+            output.outcome = say_output.WAITING if row["has_job"] else say_output.NOT_SENT
+            return
+        # The reason of a job is committed before its last message is sent.
+        is_open = kind is None and row["reason"] is None
+        if not (row["has_job"] and (is_open or kind == NoticeKind.NEW)):
+            output.outcome = row["reason"] or say_output.ANSWERED
+            return
+        output.parts.clear()
+        await talk.listen()
 
 
 async def _wait_for_silence(talk: Conversation, ledger: Query) -> None:

@@ -22,6 +22,7 @@ from corral.bridge.a2a.errors import Fault, Kind
 from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.target import Target
 from corral.bridge.chat.keywords import is_stop
+from corral.bridge.domain import Reason
 from corral.bridge.ports import Submission, TaskView
 from corral.core import files
 from corral.core.chat.commands import CANCEL, AgentKind
@@ -169,6 +170,7 @@ async def converse(
         text = given.text
         kind = entrance.agents[agent].get("kind")
         question = await client.find_task("INPUT_REQUIRED")  # an earlier `say` left it open
+        earlier_approval = question.approval_id if question else None
         while text is not None:
             if kind in (AgentKind.ACP, AgentKind.CHAT):
                 if report := await _obey_stop(client, text, kind, asking=question is not None):
@@ -182,6 +184,10 @@ async def converse(
             view = await client.wait_for_result(output.message_id)
             _show_result(view, output)
             if view.state is not TaskState.INPUT_REQUIRED:
+                return
+            if earlier_approval and view.approval_id == earlier_approval:
+                output.outcome = Reason.ANSWER_UNCLEAR  # and `--answer` is not for that question
+                output.parts = [view.text]
                 return
             if question and view.text == question.text:
                 given.answer = None  # the agent did not accept it

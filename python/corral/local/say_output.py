@@ -10,6 +10,8 @@ from corral.core.text import has_control, printable
 ANSWERED: Final = "answered"
 QUESTION: Final = "input_required"  # a question that got no answer
 ACCEPTED: Final = "accepted"  # a command that has no reply
+WAITING: Final = "waiting"  # the message is stored, and has got only a hint so far
+NOT_SENT: Final = "not_sent"  # a hint is all that the message gets
 SUCCESSES: Final = (ANSWERED, QUESTION, ACCEPTED, "reply_blank", "nothing_to_report")
 
 

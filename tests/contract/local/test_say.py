@@ -70,6 +70,24 @@ def test_it_returns_after_a_command(shell):
     assert "Canceled" in shell.say("slow 999 never", "--cancel")
 
 
+def test_a_hint_is_no_answer(reachable):
+    ready_to_start()
+    shell = Shell(reachable)
+    agent = ("--acp", "--", sys.executable, acp_scripted.__file__, str(reachable))
+    with shell.up("--bridge", *agent):
+        assert say_json(shell, "!hlep", status=1)["outcome"] == "not_sent"
+        assert say_json(shell, "!help")["outcome"] == "answered"
+        assert say_json(shell, "run one")["outcome"] == "input_required"
+        for text in ("how is the weather?", "!handoff accept"):
+            said = say_json(shell, text, status=1)
+            assert (said["ok"], said["outcome"]) == (False, "waiting")
+        assert say_json(shell, "ok", status=1)["outcome"] == "answer_unclear"
+        assert say_json(shell, "!status")["outcome"] == "answered"
+        assert say_json(shell, "!stop")["ok"]
+        said = say_json(shell, "!new hello")
+        assert (said["outcome"], "hello" in said["text"]) == ("answered", True)
+
+
 def test_without_matrix_the_formats_and_statuses_are_the_same(reachable):
     shell = Shell(reachable)
     with shell.up("--", "grep", "yes"):
@@ -84,6 +102,9 @@ def test_through_a_gateway_a_stop_ends_questions_turns_and_background_work(reach
     agent = ("--acp", "--", sys.executable, acp_scripted.__file__, str(reachable))
     with shell.up("--agents-only", f"--listen=127.0.0.1:{free_port()}", *agent):
         assert say_json(shell, "run one two")["outcome"] == "input_required"
+        unclear = say_json(shell, "how is the weather?", "--answer=yes", status=1)
+        assert unclear["outcome"] == "answer_unclear"
+        assert not (reachable / "ran").exists()
         assert "Matrix chat" in shell.run("say", "!help", status=64).stderr
         assert say_json(shell, "!stop")["text"] == "Canceled."
         assert say_json(shell, "run one two", "--answer=stop")["text"] == "Canceled."

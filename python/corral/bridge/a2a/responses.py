@@ -151,7 +151,8 @@ def parse_task(
         notice=_read_notice(raw),
         cost=_read_cost(task),
         cost_pending=_is_cost_pending(task),
-        asks_approval=_asks_approval(raw),
+        asks_approval=_read_approval_id(raw) is not None,
+        approval_id=_read_approval_id(raw),
         wait=waits.read_wait(task.get("metadata")) if state is TaskState.SUBMITTED else None,
         actions=stopped.actions if stopped else "",
         failure=facts.failure,
@@ -202,11 +203,12 @@ def _read_notice(message: object) -> str:
     return ""
 
 
-def _asks_approval(message: object) -> bool:
+def _read_approval_id(message: object) -> str | None:
+    """Return None unless the message asks for a tool."""
     match message:
         case {"metadata": {decisions.APPROVAL_KEY: {"id": str(approval)}}}:
-            return not approval.endswith(decisions.FORM_SUFFIX)
-    return False
+            return None if approval.endswith(decisions.FORM_SUFFIX) else approval
+    return None
 
 
 def _read_cost(task: dict[str, Any]) -> float:
