@@ -96,6 +96,7 @@ class Mention:
     # The text that was last parsed, and the result.
     last_parse: tuple[str, Parsed] | None = field(default=None, compare=False, repr=False)
     unsent: tuple["Mention", ...] = ()  # of a retry: the messages that run after it
+    follows_ended_turn: bool = False  # by reply or thread; set only if its sender owes an answer
 
     @property
     def parsed(self) -> Parsed:

@@ -31,7 +31,8 @@ class OriginRules:
     payer: str | None = "{owner}"  # None: no budget refuses it, because its work is done
     acts_for_owner: bool = False  # it runs only while its owner is in the room and has access
     header: str = ""  # begins its replies, notices and questions
-    needs_reply: bool = False  # only a reply, or the question's code, answers its question
+    # Only a reply, or the question's code, answers its question. No other message depends on it.
+    needs_reply: bool = False
     may_schedule: bool = False  # the agent's reply may create schedules
 
     def list_accounts(self, ghost: str, owner: str | None, name: str | None) -> list[Account]:

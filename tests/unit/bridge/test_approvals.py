@@ -82,6 +82,8 @@ def message(text, sender=ANN, **fields):
         ("Yes, run it", {}, [TOOL], "j"),
         ("yes, do it tomorrow", {}, [TOOL], HINT),
         ("yes", {}, [SCHEDULED], HINT),
+        ("yes", {"reply_to": "$answer", "follows_ended_turn": True}, [SCHEDULED], None),
+        ("yes", {"reply_to": "$answer", "follows_ended_turn": True}, [TOOL], HINT),
         ("blue", {}, [replace(FREE, needs_reply=True)], None),
         (f"{TOOL.code} yes", {}, [SCHEDULED, OTHER], "j"),
         (f"ok, {OTHER.code}", {}, [SCHEDULED, OTHER], "k"),
@@ -209,7 +211,8 @@ def assert_points_at(job, said, own):
 
 
 def assert_prompt_waits(planned, said, own):
-    """A prompt that was written during an approval gets a hint, and is tied to that approval."""
+    """A prompt that was written during its sender's approval gets a hint, and is tied to it."""
+    own = [job for job in own if job.origin not in ("schedule", "webhook")]
     owed = [job for job in own if not job.answered and not 0 <= job.asked_s < said.age_s]
     for new in planned.jobs:
         if new.reason is None and owed:

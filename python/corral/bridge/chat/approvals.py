@@ -17,7 +17,8 @@ A tool runs only on an answer that points at its question, and only the asker an
   own hints and progress.
 
 A yes that does not count gets a hint. It never becomes a prompt, which an agent could take as
-approval. The ledger and the worker also refuse an answer that was written before its question.
+approval. But a yes to an ended turn is an ordinary message if only a schedule or webhook asks.
+The ledger and the worker also refuse an answer that was written before its question.
 A reply or reaction to the question cannot have been, whatever the clocks say.
 """
 
@@ -103,6 +104,8 @@ def judge_message(message: Mention, questions: Sequence[Question]) -> Answered |
         text = _read_pointed_answer(message, question)
         if text is not None:
             return Answered(question, text)
+    if message.follows_ended_turn:
+        addressed = [question for question in addressed if not question.needs_reply]
     wordings = {question.job_id: classify(message.text, question.choices) for question in addressed}
     if implied := _find_implied_question(message, addressed):
         verdict = _judge_implied(message, implied, wordings[implied.job_id], len(own))

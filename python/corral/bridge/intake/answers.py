@@ -23,12 +23,24 @@ def names_quoted_option(request: Mention) -> bool:
     return request.quotes_question and keywords.names_option(request.text, request.quote)
 
 
+def _find_anchor(request: Mention) -> str | None:
+    return request.thread_root or request.quoted_thread or request.reply_to
+
+
+async def follows_ended_turn(request: Mention, store: Conversations) -> bool:
+    anchor = _find_anchor(request)
+    if anchor is None or request.quotes_question:
+        return False
+    job = await store.latest_turn(request.room_id, request.ghost, anchor)
+    return job is not None and job["ended_s"] is not None
+
+
 async def is_answer_only(reader: Reader, store: Conversations, links: Sequence[Link]) -> bool:
     """A yes to a question in the agent's final reply is an ordinary message."""
     request = reader.request
     if request.attachments or not may_be_answer(request):
         return False
-    anchor = request.thread_root or request.quoted_thread or request.reply_to
+    anchor = _find_anchor(request)
     asking = any(link.asking and link.ghost == request.ghost for link in links)
     if request.quotes_question or (asking and anchor is None):
         return True

@@ -1,7 +1,7 @@
 """Plan the jobs, controls and notices of a transaction from the ledger's state. No I/O."""
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from corral.bridge import ids
@@ -40,6 +40,10 @@ from corral.core.chat.grammar import Kind
 
 # Rate limits apply to new jobs, not to answers.
 _MAY_ANSWER: Final = frozenset({None, *RATE_LIMITS, Reason.LOOP})
+BEHIND_RUN: Final = (
+    "Your message waits for a schedule's or webhook's run, which has an open question. It runs "
+    "afterwards, whatever you answer. To answer, reply to the question itself."
+)
 
 
 @dataclass(slots=True)
@@ -249,13 +253,18 @@ class _Planner:
         if _may_pass_for_permission(mention):
             self._plan_aside(job_id, mention)
         if self._known.jobs and not mention.steers and job_id not in self._plan.asides:
-            self._plan_command_hint(mention)
+            self._plan_waiting_hint(mention)
 
-    def _plan_command_hint(self, command: Mention) -> None:
-        """Say why a command waits, if its sender owes an answer in that conversation."""
-        asking = self._asking_jobs(command.room_id)
-        if command.summary.names and any(_owes_answer(command, job) for job in asking):
-            self._plan.notices.append(RoomNotice.in_reply(NoticeKind.BEHIND_QUESTION, command))
+    def _plan_waiting_hint(self, message: Mention) -> None:
+        """Say why a message waits, if its sender owes an answer in that conversation."""
+        owed = [job for job in self._asking_jobs(message.room_id) if _owes_answer(message, job)]
+        if not owed:
+            return
+        notice = RoomNotice.in_reply(NoticeKind.BEHIND_QUESTION, message)
+        if any(job.question.needs_reply for job in owed):
+            self._plan.notices.append(replace(notice, body=BEHIND_RUN))
+        elif message.summary.names:
+            self._plan.notices.append(notice)
 
     def _plan_aside(self, job_id: str, message: Mention) -> None:
         """Tie a new job to the approval that its sender owes in its conversation, if any."""
@@ -523,6 +532,8 @@ def _make_gap_notice(request: Mention) -> RoomNotice:
 
 def _is_aside(message: Mention, job: OpenJob) -> bool:
     """Whether the message was written while its sender owed the job an approval."""
+    if job.question.needs_reply:  # its sender did not ask for that work
+        return False
     is_earlier = job.asked_after(message) and not job.question.is_from_future
     if job.input_generation == 1 and is_earlier:
         return False

@@ -1,7 +1,8 @@
 """Ledger access for the approval rule: the agent's posts since a question, and asides.
 
 An aside is a message that its sender wrote during their approval, and that is no answer. It may be
-an assent in other words, so it must not reach the agent after a no.
+an assent in other words, so it must not reach the agent after a no. The approval of a schedule's
+or webhook's run has no asides.
 """
 
 from typing import Final
@@ -12,6 +13,7 @@ from corral.bridge.incoming import SIDE_NOTES, Continuation, Incoming, Mention, 
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ledger.snapshot import LedgerSnapshot
+from corral.bridge.origins import RULES_OF
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/answers.sql")
@@ -59,7 +61,8 @@ async def write(connection: Connection, plan: Plan) -> None:
         await connection.execute(SQL["mark_aside"], job_id, question.job_id, question.number)
     if plan.delayed:
         ages_s = list(plan.delayed.values())
-        await connection.execute(SQL["mark_delayed_asides"], list(plan.delayed), ages_s)
+        origins = [origin for origin, rules in RULES_OF.items() if rules.needs_reply]
+        await connection.execute(SQL["mark_delayed_asides"], list(plan.delayed), ages_s, origins)
 
 
 async def was_approved(aside: Job, connection: Connection) -> bool:

@@ -46,7 +46,7 @@ UPDATE bridge_delegations SET aside_to = $2, aside_generation = $3 WHERE job_id 
 
 -- name: mark_delayed_asides
 -- The new jobs $1 were written $2 seconds ago. An approval that was open then may have ended since,
--- without a word from the room.
+-- without a word from the room. The approvals of the origins $3 have no asides.
 UPDATE bridge_delegations AS new
    SET aside_to = d.job_id, aside_generation = d.input_generation
   FROM (SELECT job_id, statement_timestamp() - make_interval(secs => age_s) AS at
@@ -54,7 +54,7 @@ UPDATE bridge_delegations AS new
        bridge_delegations AS d
   JOIN bridge_delegation_controls AS q
     ON (q.job_id, q.kind, q.input_generation) = (d.job_id, 'question', d.input_generation)
- WHERE new.job_id = written.job_id AND d.asks_approval
+ WHERE new.job_id = written.job_id AND d.asks_approval AND d.origin <> ALL ($3::text[])
    AND (d.sender, d.ghost) = (new.sender, new.ghost)
    AND coalesce(d.context_key, d.room_id) = coalesce(new.context_key, new.room_id)
    AND written.at BETWEEN q.prepared_at AND d.reply_pending_at

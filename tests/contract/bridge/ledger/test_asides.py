@@ -2,9 +2,10 @@
 
 import pytest
 
-from corral.bridge.ledger import restores
+from corral.bridge.ledger import restores, unprompted
+from corral.bridge.origins import Origin
 from tests.contract.bridge.ledger.chat import DIRECT
-from tests.contract.bridge.ledger.kit import BOB
+from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.unit.bridge.sample_events import reply
 
 HINT = "and what you want instead"
@@ -155,3 +156,64 @@ async def test_a_command_behind_its_senders_question_says_why_it_waits(chat):
     assert chat.find_posts("This command waits")
     assert await chat.ask("@scout yes") is None
     assert await chat.outcome(request) == "answered"
+
+
+async def start_run(chat, origin):
+    """Return the question of a run that Alice owns."""
+    where = {"room_id": DIRECT, "ghost": "scout", "owner": ALICE}
+    run = unprompted.UnpromptedJob(origin=origin, name="n", key="1", prompt="ask x", **where)
+    async with unprompted.open_locked(chat.ledger) as connection:
+        await unprompted.admit(connection, [run], chat.bridge.settings.limits, has_lock=True)
+    return await chat.wait_for_question()
+
+
+@pytest.mark.parametrize(
+    ("origin", "end"),
+    [
+        pytest.param(Origin.SCHEDULE, "no", marks=pytest.mark.suite("quick")),
+        (Origin.SCHEDULE, "!stop"),
+        (Origin.WEBHOOK, "no"),
+        (Origin.WEBHOOK, "expiry"),
+    ],
+)
+async def test_a_message_during_a_runs_approval_is_no_aside(chat, origin, end):
+    await chat.start()
+    question = await start_run(chat, origin)
+    message = await chat.write("reply other", room=DIRECT)
+    await chat.wait_for_row("SELECT max(done_at) FROM bridge_room_notices")
+    if end == "expiry":
+        await chat.ledger.execute(EXPIRE)
+    else:
+        await chat.write(end, room=DIRECT, **reply(question))
+    assert await chat.outcome(message) == "answered"
+    assert chat.prompts == ["ask x", *(["no"] if end == "no" else []), "reply other"]
+    assert len(chat.find_posts("runs afterwards, whatever you answer", DIRECT)) == 1
+    assert not chat.find_posts("Not approved", DIRECT)
+
+
+async def test_a_message_that_an_outage_delayed_is_no_aside_to_a_run(chat):
+    await chat.start()
+    await start_run(chat, Origin.SCHEDULE)
+    await chat.stop()
+    asked = "UPDATE bridge_delegation_controls SET prepared_at = now() - interval '2 hours'"
+    await chat.ledger.execute(asked)
+    await chat.ledger.execute(EXPIRE)
+    await chat.start()
+    await chat.wait_for_row("SELECT max(terminal_at) FROM bridge_delegations")
+    delayed = chat.add_message("reply other", room=DIRECT)
+    delayed["unsigned"]["age"] = 3_600_000
+    assert await chat.outcome(await chat.deliver(delayed)) == "answered"
+
+
+async def test_a_yes_to_an_earlier_reply_is_not_meant_for_a_runs_question(chat):
+    await chat.start()
+    await chat.ask("reply Shall I draft it?", room=DIRECT)
+    offer = await chat.wait_for_post("Shall I draft it?", DIRECT)
+    question = await start_run(chat, Origin.SCHEDULE)
+    assert await chat.ask("yes", room=DIRECT) == "answer_unclear"
+    hint = await chat.wait_for_post("Not approved yet", DIRECT)
+    assert await chat.ask("yes", room=DIRECT, **reply(hint["event_id"])) == "answer_unclear"
+    await chat.write("yes", room=DIRECT, **reply(offer["event_id"]))
+    await chat.write("no", room=DIRECT, **reply(question))
+    await chat.wait_for(lambda: len(chat.prompts) == 4, "the yes")
+    assert [prompt.split()[0] for prompt in chat.prompts[2:]] == ["no", "yes"]
