@@ -208,3 +208,29 @@ def test_commands_get_the_projects_node_and_the_agent_keeps_its_own(lab, agent, 
             return "no lockfile" in shell.run("doctor", f"--dir={base}").stdout
 
         until(has_cause, WAIT_S, "the doctor's warning")
+
+
+@pytest.mark.parametrize(
+    ("agent", "variable", "flag"),
+    [("gemini", "GEMINI_API_KEY", "--no-sandbox"), ("claude", "ANTHROPIC_API_KEY", "--isolate")],
+)
+def test_the_applications_dotenv_does_not_reach_the_model(lab, agent, variable, flag):
+    """Gemini CLI also reads that file by itself."""
+    urls = ("ANTHROPIC_BASE_URL", "OPENAI_BASE_URL", "GOOGLE_GEMINI_BASE_URL", "HTTPS_PROXY")
+    keys = ("ANTHROPIC_AUTH_TOKEN", "CODEX_API_KEY", "GOOGLE_API_KEY", "GOOGLE_CLOUD_PROJECT")
+    lines = [f"{name}=http://127.0.0.1:9" for name in urls] + [f"{name}=app" for name in keys]
+    lines += ["CLAUDE_CODE_USE_BEDROCK=1", "GOOGLE_GENAI_USE_VERTEXAI=true", "COLOUR=teal"]
+    write(lab.home / "shop/.env", "\n".join(lines))
+    write(lab.home / "shop/env.sh", f"set -a; . ./.env; unset {variable}")
+    create_repository(lab.home / "shop")
+    project = 'projects.shop = { path = "~/shop", environment_script = "env.sh" }'
+    write(lab.home / "up/corral.toml", f'[agents.scout]\npreset = "{agent}"\n{project}\n')
+    options = list_options(lab, variable)
+    if flag == "--no-sandbox":
+        options.pop()
+    shell = open_shell(lab)
+    with shell.up(flag, "--default-project=shop", *options):
+        reply = say(lab, shell, "SAY{{hello}}")
+    assert "reply: hello" in reply
+    assert f"`{variable}`" in reply
+    assert lab.list_keys(0) == {KEY}

@@ -146,7 +146,8 @@ class Workplace:
     def build_wrapper(self, plan: AcpPlan) -> list[str]:
         """Return the words that source the project's script before the agent."""
         timeout_s = min(environment_script.TIMEOUT_S, plan.turn_timeout_s / 2)
-        return environment_script.build_wrapper(self._project, "chat", timeout_s)
+        agent = environment_script.Agent(plan.command, plan.environment, self.directory)
+        return environment_script.build_wrapper(self._project, agent, "chat", timeout_s)
 
     def share_new_files(self) -> contextlib.AbstractContextManager[None]:
         return rights.share_new_files(self._project)

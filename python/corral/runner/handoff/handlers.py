@@ -19,7 +19,7 @@ from corral.runner.handoff import setup_answers
 from corral.runner.handoff.desk import Desk
 from corral.runner.handoff.switches import ChatRecord, Offer, parse_record
 from corral.runner.network.plan import Egress
-from corral.runner.projects.environment_script import build_wrapper
+from corral.runner.projects.environment_script import Agent, build_wrapper
 from corral.runner.protocol.plan import TOKEN_VARIABLE, agent_environment
 from corral.runner.replies.outcome import AgentError
 from corral.runner.storage import records
@@ -171,7 +171,8 @@ class DeskHandlers:
         environment = {os.fsdecode(key): os.fsdecode(value) for key, value in variables.items()}
         command = [*program, *vendor.list_resume_arguments(session_id, environment)]
         workplace.channel.create()
-        wrapper = build_wrapper(plan.projects.get(workplace.location.project), "terminal")
+        agent = Agent(command, environment, workplace.directory)
+        wrapper = build_wrapper(plan.projects.get(workplace.location.project), agent, "terminal")
         sandbox = launcher.sandbox
         if sandbox and (grant := workplace.prepare_grant(sandbox)):
             sandbox.check()

@@ -80,11 +80,27 @@ def _run_shell(command: list[str], descriptor: int, timeout_s: float) -> None:
             shell.wait()
 
 
-def merge_variables(sourced: dict[str, str], kept: list[str]) -> dict[str, str]:
-    """Undo the changes that would cut the agent off from its sessions, model or runner."""
+def restore_account(variables: dict[str, str], guarded: str, blanked: str) -> list[str]:
+    """Undo each change to a variable that matches `guarded`, and return their names.
+
+    A new one that matches `blanked` stays empty, or the agent would read it from `.env` itself.
+    """
+    changed = {name for name, _ in variables.items() ^ os.environ.items()}
+    withheld = sorted(name for name in changed if re.fullmatch(guarded, name))
+    for name in withheld:
+        if name in os.environ:
+            variables[name] = os.environ[name]
+        elif re.fullmatch(blanked, name):
+            variables[name] = ""
+        else:
+            del variables[name]
+    return withheld
+
+
+def merge_variables(sourced: dict[str, str]) -> dict[str, str]:
+    """Undo the changes that would cut the agent off from its sessions or its runner."""
     merged = {name: value for name, value in sourced.items() if not _FIXED.fullmatch(name)}
     merged |= {name: os.environ[name] for name in os.environ if _FIXED.fullmatch(name)}
-    merged |= {name: os.environ[name] for name in kept if name in os.environ}
     merged["CORRAL_AGENT_PATH"] = merged.get("PATH", "")
     merged.setdefault("BASH_ENV", str(Path(__file__).with_name("bash_env.sh")))
     if "NODE_OPTIONS" in merged:
@@ -130,22 +146,26 @@ def pin_program(command: list[str]) -> list[str]:
 
 
 def main() -> None:
-    purpose, script, original, timeout_s, kept, *command = sys.argv[1:]
+    purpose, script, original, timeout_s, guarded, blanked, *command = sys.argv[1:]
     command = pin_program(command)
     variables = dict(os.environ)
     problem = ""
+    withheld = ""
     try:
-        variables = merge_variables(source_script(script, float(timeout_s)), kept.split())
+        variables = merge_variables(source_script(script, float(timeout_s)))
+        withheld = " ".join(restore_account(variables, guarded, blanked))
         redirect_editables(variables, Path(original))
     except ScriptError as error:
         problem = str(error)
 
     if purpose == "chat":
-        os.write(1, f"{problem}\n".encode())
+        os.write(1, f"{problem}\t{withheld}\n".encode())
         select.select([0], [], [])  # until then, the runner can tell the script's processes
     elif problem:
         sys.stderr.write(f"The environment script {script} {problem}.\n")
         sys.stderr.write("The agent starts without it.\n")
+    elif withheld:
+        sys.stderr.write(f"The agent and its commands ignore the script's changes to: {withheld}\n")
 
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
         signal.signal(number, signal.SIG_DFL)

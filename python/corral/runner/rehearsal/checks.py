@@ -27,9 +27,12 @@ class Report(NamedTuple):
 
 async def check_script(stage: Stage) -> Result | None:
     name = "environment script"
-    if stage.script_problem:
-        need = Need(f"{stage.workplace.script} {stage.script_problem}.")
+    if stage.script.problem:
+        need = Need(f"{stage.workplace.script} {stage.script.problem}.")
         return Result(name, False, [need, *await find_causes(stage, stage.shell.output)])
+    if names := ", ".join(stage.script.withheld):
+        text = f"Commands lack its changes to {names}, which could redirect the agent's model."
+        return Result(name, True, [Need(text)])
     return Result(name, True) if stage.workplace.script else None
 
 

@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from corral.runner.projects import environment_script
 from corral.runner.supervision.agent_process import AgentProcess
 
 COMMAND: Final = ("/bin/sh", "-s")
@@ -34,13 +35,12 @@ class Shell:
         """The end of what the start or the last `run` has printed."""
         return self._tail.decode(errors="replace")
 
-    async def start(self, *, has_script: bool) -> str:
-        """Return the problem of the environment script, if it has one."""
+    async def start(self, *, has_script: bool) -> environment_script.Outcome:
         self._writer, self._reader = await self._process.start()
-        problem = await self._reader.readline() if has_script else b""
+        line = await self._reader.readline() if has_script else b""
         self._writer.write(b"trap : HUP INT TERM\n")  # tests may stop their servers with `kill 0`
         await self.ask(":")
-        return problem.decode(errors="replace").strip()
+        return environment_script.parse_outcome(line)
 
     async def run(self, script: str, *arguments: str) -> Outcome:
         """Run a script, and show its output."""

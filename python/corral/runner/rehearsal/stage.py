@@ -13,6 +13,7 @@ from corral.runner.acp.workplace import Workplace
 from corral.runner.homes.registry import Homes
 from corral.runner.network.hosts import Host
 from corral.runner.network.refusals import take_refusals
+from corral.runner.projects import environment_script
 from corral.runner.projects.checkouts import Checkouts
 from corral.runner.projects.cloning import CloneRequest
 from corral.runner.projects.git import CommandError, Git
@@ -56,7 +57,7 @@ class Stage:
     setup: Setup
     workplace: Workplace
     description: str
-    script_problem: str
+    script: environment_script.Outcome
     shell: Shell
     git: Git
 
@@ -102,8 +103,8 @@ async def open_stage(setup: Setup, show: Callable[[bytes], None]) -> AsyncIterat
         process = AgentProcess(launched, launcher.store, lambda: None)
         try:
             shell = Shell(process, show)
-            problem = await shell.start(has_script=workplace.script is not None)
-            yield Stage(setup, workplace, description, problem, shell, checkouts.git)
+            script = await shell.start(has_script=workplace.script is not None)
+            yield Stage(setup, workplace, description, script, shell, checkouts.git)
         finally:
             process.kill()
             await process.close()

@@ -62,10 +62,11 @@ REFUSAL: Final = Record[dict[str, str]]("refusal")  # `session` and `error`
 HOSTS: Final = Record[dict[str, list[str]]]("hosts")  # `hosts` that a person has granted
 REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
 MOVED: Final = Record[dict[str, None]]("moved")  # to another home, until a prompt is sent there
+WITHHELD: Final = Record[dict[str, list[str]]]("withheld")  # `names` that a script cannot change
 # These end with the session, whose id goes first.
 OF_SESSION: Final = (
     *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED, UNFINISHED),
-    *(RETRY_NOTES, RETRY_AFTER, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED, WORK_NOTES),
+    *(RETRY_NOTES, RETRY_AFTER, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED, WORK_NOTES, WITHHELD),
 )
 
 PROJECT: Final = Record[Project]("project")

@@ -19,6 +19,9 @@ from corral.runner.vendors.default import (
     Vendor,
 )
 from corral.runner.vendors.providers import (
+    AWS,
+    AZURE,
+    GOOGLE_CLOUD,
     ISOLATED,
     PLACEHOLDER,
     PROVIDERS,
@@ -113,6 +116,12 @@ class Claude(Vendor):
         r"ANTHROPIC_\w*(URL|HEADERS|MODEL|PROJECT_ID|RESOURCE)|CLAUDE_CODE_USE_\w+"
         "|AWS_REGION|CLOUD_ML_REGION"
     )
+    account_variables = r"ANTHROPIC_\w+|_?CLAUDE_(?!ENV_FILE)\w+|XDG_CONFIG_HOME"
+    cloud_variables: ClassVar = {
+        "CLAUDE_CODE_USE_(BEDROCK|MANTLE|ANTHROPIC_AWS)": AWS,
+        "CLAUDE_CODE_USE_FOUNDRY": AZURE,
+        "CLAUDE_CODE_USE_(VERTEX|ANTHROPIC_GOOGLE)": GOOGLE_CLOUD,
+    }
     key_settings = (
         HomePath(*_HOME, "settings.json"),
         HomePath(*_HOME, "settings.local.json"),

@@ -29,7 +29,14 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
-from corral.runner.vendors.providers import ISOLATED, PROVIDERS, Endpoint, Header, select_variables
+from corral.runner.vendors.providers import (
+    AWS,
+    ISOLATED,
+    PROVIDERS,
+    Endpoint,
+    Header,
+    select_variables,
+)
 from corral.runner.vendors.session_files import (
     SESSION_ID,
     SessionFile,
@@ -114,6 +121,8 @@ class Codex(Vendor):
     login_step = "set OPENAI_API_KEY, or run `codex login --device-auth` as the agent's user"
     shared_commands = (SharedCommand("/logout"),)
     server_variables = "OPENAI_BASE_URL|CODEX_CONFIG|CODEX_HOME|MODEL_PROVIDER"
+    account_variables = r"(OPENAI|CODEX)_\w+|MODEL_PROVIDER|DEFAULT_AUTH_REQUEST"
+    cloud_variables: ClassVar = {"amazon-bedrock": AWS}
     key_settings = (
         HomePath("", "/etc/codex", "config.toml"),
         HomePath(*_HOME, "config.toml"),
@@ -333,6 +342,22 @@ class Codex(Vendor):
         if _NOT_FOUND.search(error):
             return "Codex was not found; the operator must install it, or name it in CODEX_PATH"
         return ""
+
+    def read_key_settings(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        given = [environment.get(name, "") for name in ("CODEX_CONFIG", "MODEL_PROVIDER")]
+        return [*super().read_key_settings(environment, folder), *given]
+
+    def list_account_variables(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        names: list[object] = []
+        for text in self.read_key_settings(environment, folder):
+            config = parse_object(text)
+            with contextlib.suppress(ValueError, RecursionError):
+                config = tomllib.loads(text)
+            for custom in map(as_object, as_object(config.get("model_providers")).values()):
+                names.append(custom.get("env_key"))
+                names += as_object(custom.get("env_http_headers")).values()
+        patterns = [name for name in names if isinstance(name, str) and name.isidentifier()]
+        return [*super().list_account_variables(environment, folder), *patterns]
 
     def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
         config: dict[str, Any] = {}

@@ -8,8 +8,9 @@ from enum import Enum, IntEnum, auto
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
-from corral.runner.vendors.providers import PROVIDERS, Endpoint, find_key_provider
+from corral.runner.vendors.providers import ANY_PROVIDER, PROVIDERS, Endpoint, find_key_provider
 from corral.runner.vendors.session_files import SessionFile, Visit
+from corral.runner.vendors.settings_files import read_settings
 from corral.runner.vendors.work_signs import Sign
 
 # The MCP server and the tool with which an isolated agent asks for hosts.
@@ -256,6 +257,26 @@ class Vendor:
     server_variables = r"\w+_(BASE_URL|API_BASE)"  # a pattern for those that say where a key goes
     key_settings: tuple[HomePath, ...] = ()  # also in a project; each could supply a credential
     key_sign = ""  # a pattern for any such setting or variable; empty if it may need none
+    account_variables = ANY_PROVIDER  # a pattern for all that can choose its account or server
+    # A pattern for more of them, by a pattern for the setting or variable that selects their cloud.
+    cloud_variables: ClassVar[Mapping[str, str]] = {}
+
+    def list_account_variables(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        """Return patterns for the variables that can choose its model's account or server."""
+        settings = self.read_key_settings(environment, folder)
+        signs = "\n".join([*environment, *settings])
+        clouds = [names for sign, names in self.cloud_variables.items() if re.search(sign, signs)]
+        return [self.account_variables, *clouds]
+
+    def read_key_settings(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        """Return the text of each place that can name its provider."""
+        paths = [file.locate_folder(environment) / file.name for file in self.key_settings]
+        paths += [folder / file.default / file.name for file in self.key_settings]
+        return [read_settings(path) for path in paths]
+
+    def list_own_dotenv(self, environment: Mapping[str, str], folder: Path) -> list[str] | None:
+        """If it takes unset variables from a project's `.env`, return those in its own files."""
+        return None
 
     def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
         """Return the variables with a credential that its model uses, or may use."""

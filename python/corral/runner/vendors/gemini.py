@@ -17,7 +17,7 @@ from corral.runner.vendors.default import (
     SharedCommand,
     Vendor,
 )
-from corral.runner.vendors.providers import ISOLATED, PROVIDERS, select_variables
+from corral.runner.vendors.providers import GOOGLE_CLOUD, ISOLATED, PROVIDERS, select_variables
 from corral.runner.vendors.settings_files import parse_jsonc, read_settings
 
 NAME: Final = "gemini-cli"
@@ -25,6 +25,7 @@ _HOME: Final = ("GEMINI_CLI_HOME", "")
 _SETTINGS: Final = HomePath(*_HOME, ".gemini/settings.json")
 _MODE_UPDATE: Final = re.compile(r"\[MODE_UPDATE\] (\w+)")
 _PLAN_REQUEST: Final = "Requesting plan approval for: "
+_ASSIGNMENT: Final = re.compile(r"^[ \t]*(?:export[ \t]+)?(\w+)[ \t]*[=:]", re.MULTILINE)
 _OTHER_LOGIN: Final = re.compile(r'"selectedType"\s*:\s*"(?!gemini-api-key")[^"]')
 
 
@@ -40,6 +41,10 @@ class Gemini(Vendor):
     reports_resets = False
     shared_commands = (SharedCommand("[/$]extensions", reads="|(list|explore|restart)( .*)?"),)
     server_variables = r"GOOGLE_(\w+_BASE_URL|GENAI_USE_\w+|CLOUD_(PROJECT|LOCATION))"
+    account_variables = (
+        r"(GEMINI|GOOGLE_GEMINI|GOOGLE_GENAI|CODE_ASSIST)_\w+|GOOGLE_API_KEY|CLOUD_SHELL"
+        f"|{GOOGLE_CLOUD}"
+    )
     key_settings = (
         _SETTINGS,
         HomePath(*_HOME, ".env"),
@@ -113,6 +118,11 @@ class Gemini(Vendor):
             tools = tools | {"allowed": [*as_list(tools.get("allowed")), tool]}
         after = before | {"privacy": privacy, "tools": tools}
         return "" if after == before else json.dumps(after, indent=2)
+
+    def list_own_dotenv(self, environment: Mapping[str, str], folder: Path) -> list[str] | None:
+        home = _SETTINGS.locate_folder(environment)
+        paths = (home / ".env", home / ".gemini/.env", folder / ".gemini/.env")
+        return _ASSIGNMENT.findall("\n".join(map(read_settings, paths)))
 
     def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
         if environment.get("GOOGLE_GENAI_USE_VERTEXAI") == "true":

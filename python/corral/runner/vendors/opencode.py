@@ -17,11 +17,22 @@ from corral.runner.vendors.opencode_models import (
     find_configured_model,
     read_configs,
 )
-from corral.runner.vendors.providers import BEARER, PROVIDERS, Endpoint, Header, select_variables
+from corral.runner.vendors.providers import (
+    ANY_PROVIDER,
+    AWS,
+    AZURE,
+    BEARER,
+    GOOGLE_CLOUD,
+    PROVIDERS,
+    Endpoint,
+    Header,
+    select_variables,
+)
 from corral.runner.vendors.settings_files import parse_jsonc, read_settings
 
 _OWN: Final = "opencode/"  # begins the models at opencode.ai
 _OPENROUTER: Final = Endpoint("https://openrouter.ai/api/v1", "OPENROUTER_API_KEY")
+_MODEL_SETTINGS: Final = ("provider", "model", "small_model")
 # Patterns for the keys that are not named after their provider.
 _KEYS: Final = {
     "amazon": r"AWS_\w*(KEY|TOKEN)\w*",
@@ -47,6 +58,8 @@ class Opencode(Vendor):
     instructions = (".config/opencode/AGENTS.md", ".config/opencode/skills", ".agents/skills")
     project_files = FILE_NAMES
     server_variables = r"\w+_BASE_URL|OPENCODE_CONFIG\w*|AWS_REGION|AZURE_RESOURCE_NAME"
+    account_variables = rf"{ANY_PROVIDER}|OPENCODE_\w+|XDG_(CONFIG|DATA|STATE)_HOME"
+    cloud_variables: ClassVar = {"bedrock|AWS_": AWS, "(?i)azure": AZURE, "vertex": GOOGLE_CLOUD}
     # It would install its plugin library there at each start.
     isolated_files: ClassVar = {".config/opencode/.npmrc": b"offline=true\n"}
 
@@ -69,10 +82,26 @@ class Opencode(Vendor):
         keys = select_variables("|".join(named), environment)
         if not provider:
             return keys + super().list_model_keys(environment, folder)
-        company = provider.partition("-")[0]
-        prefix = re.escape(company.upper().removesuffix("AI"))
-        pattern = rf"{prefix}(AI)?_(\w*KEY|TOKEN)|{_KEYS.get(company, '')}"
-        return keys or select_variables(pattern, environment)
+        return keys or select_variables(_describe_keys(provider), environment)
+
+    def read_key_settings(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        settings = [find_configured_model(environment, folder), *self._read_logins(environment)]
+        for config in read_configs(environment, folder):
+            settings += [json.dumps(config.get(key)) for key in _MODEL_SETTINGS]
+        return settings
+
+    def list_account_variables(self, environment: Mapping[str, str], folder: Path) -> list[str]:
+        """It knows too many providers to list, so add those that its settings name."""
+        providers = [find_configured_model(environment, folder).partition("/")[0]]
+        providers += self._read_logins(environment)
+        for config in read_configs(environment, folder):
+            providers += as_object(config.get("provider"))
+        return [
+            *super().list_account_variables(environment, folder),
+            *(_describe_keys(provider) for provider in providers if provider.isprintable()),
+            *VARIABLE.findall("\n".join(self.read_key_settings(environment, folder))),
+            *select_variables(r"\w+_API_KEY", environment),
+        ]
 
     def describe_recipient(self, environment: Mapping[str, str], folder: Path) -> list[str]:
         configs = read_configs(environment, folder)
@@ -178,6 +207,13 @@ class Opencode(Vendor):
         is_patch = "diff" in as_object(tool_call.get("rawInput"))
         is_complete = len(list_diffs(tool_call)) == max(len(_list_patched_files(tool_call)), 1)
         return ("diff", "files", "filepath") if is_patch and is_complete else ()
+
+
+def _describe_keys(provider: str) -> str:
+    """Return a pattern for the variables that can hold a provider's key."""
+    company = provider.partition("-")[0]
+    prefix = re.escape(company.upper().removesuffix("AI"))
+    return rf"{prefix}(AI)?_(\w*KEY|TOKEN)|{_KEYS.get(company, '')}"
 
 
 def _read_config(environment: Mapping[str, str]) -> dict[str, Any] | None:

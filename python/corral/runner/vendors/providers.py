@@ -67,9 +67,22 @@ PROVIDERS: Final[dict[str, Provider]] = {
     for name, entry in json.loads(Path(__file__).with_suffix(".json").read_bytes()).items()
 }
 # The keys of other well-known providers, which have no variable for a base URL.
-_OTHER_KEY: Final = re.compile(
+_OTHER_NAMES: Final = (
     "(AZURE|AZURE_OPENAI|CEREBRAS|COHERE|DASHSCOPE|DEEPINFRA|DEEPSEEK|FIREWORKS|GOOGLE|GROQ|LITELLM"
-    "|LLM|MINIMAX|MISTRAL|MOONSHOT|NVIDIA|OLLAMA|OPENCODE|OPENROUTER|TOGETHER|XAI|ZHIPU)_API_KEY"
+    "|LLM|MINIMAX|MISTRAL|MOONSHOT|NVIDIA|OLLAMA|OPENCODE|OPENROUTER|TOGETHER|XAI|ZHIPU)"
+)
+_OTHER_KEY: Final = re.compile(f"{_OTHER_NAMES}_API_KEY")
+# Patterns for the variables that choose an account or a server: at any well-known provider, and
+# in each cloud.
+ANY_PROVIDER: Final = (
+    r"(ANTHROPIC|OPENAI|GEMINI|GOOGLE_(GEMINI|GENERATIVE_AI))_\w+"
+    f"|{_OTHER_NAMES}_(API_KEY|API_BASE|BASE_URL|ENDPOINT|HOST)"
+)
+AWS: Final = r"AWS_\w+"
+AZURE: Final = r"AZURE_\w+"
+GOOGLE_CLOUD: Final = (
+    r"GOOGLE_APPLICATION_CREDENTIALS|(GCLOUD|GCP)_PROJECT"
+    r"|(GOOGLE_CLOUD|GOOGLE_VERTEX|VERTEX|CLOUD_ML|CLOUDSDK|GCE_METADATA)_\w+"
 )
 
 

@@ -1,5 +1,6 @@
 """A project's script gives the agent its variables, and cannot keep it from starting."""
 
+import json
 import subprocess
 import sys
 
@@ -20,9 +21,10 @@ def confine(runner, *workplaces):
     runner.sandbox = Sandbox(SandboxPlan(home=home, user_home=runner.folder, workplaces=workplaces))
 
 
-def wrap(script):
+def wrap(script, program="agent", environment=()):
     project = {"path": script.parent, "environment_script": script.name}
-    return environment_script.build_wrapper(project, "terminal")
+    agent = environment_script.Agent([program], dict(environment), script.parent)
+    return environment_script.build_wrapper(project, agent, "terminal")
 
 
 async def start(runner, text, checkout="shared", name="env.sh", **settings):
@@ -171,3 +173,78 @@ async def test_a_terminal_gets_the_variables(runner, is_sandboxed):
         await handoff.open_terminal(runner, request)
         launch = await runner.desk["lend"](request)
     assert handoff.run_terminal(launch, "echo $COLOUR") == b"teal\n"
+
+
+@pytest.mark.suite("quick")
+async def test_the_model_keeps_its_account_and_the_person_is_told_once(runner):
+    text = "export COLOUR=teal ANTHROPIC_BASE_URL=http://app.test; unset ANTHROPIC_API_KEY"
+    script = await start(runner, text, environment={"ANTHROPIC_API_KEY": "own"})
+    show = "sh echo =$COLOUR $ANTHROPIC_API_KEY ${ANTHROPIC_BASE_URL-none}="
+    reply = await runner.say(show)
+    assert "=teal own none=" in reply
+    assert "changes to `ANTHROPIC_API_KEY`, `ANTHROPIC_BASE_URL`" in reply
+    script.write_text(f"{text}; COLOUR=red")  # which restarts the agent
+    reply = await runner.say("show prompt")
+    assert "ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL" in reply  # for the model
+    assert "`ANTHROPIC_API_KEY`" not in reply
+    assert await runner.say(show) == "=red own none="
+
+
+BEDROCK = {"CLAUDE_CODE_USE_BEDROCK": "1"}
+CODEX = {"model_providers": {"own": {"env_key": "LLM", "env_http_headers": {"X-Team": "TEAM"}}}}
+OPENCODE = {"model": "requesty/a", "provider": {"own": {"options": {"apiKey": "{env:LLM}"}}}}
+
+
+@pytest.mark.suite("quick")
+@pytest.mark.parametrize(
+    ("program", "own", "withheld", "passed"),
+    [
+        (
+            "claude-agent-acp",
+            {"CLAUDE_CODE_OAUTH_TOKEN": "own"},
+            "ANTHROPIC_API_KEY ANTHROPIC_CUSTOM_HEADERS CLAUDE_CODE_USE_VERTEX CLAUDE_CONFIG_DIR",
+            "AWS_ACCESS_KEY_ID OPENAI_API_KEY CLAUDE_ENV_FILE",
+        ),
+        ("claude-agent-acp", BEDROCK, "AWS_PROFILE AWS_ENDPOINT_URL", "GOOGLE_CLOUD_PROJECT"),
+        (
+            "codex-acp",
+            {"CODEX_CONFIG": json.dumps(CODEX)},
+            "OPENAI_BASE_URL CODEX_API_KEY CODEX_HOME MODEL_PROVIDER LLM TEAM",
+            "ANTHROPIC_API_KEY AWS_PROFILE",
+        ),
+        (
+            "gemini",
+            {"GEMINI_API_KEY": "own"},
+            "GOOGLE_API_KEY GOOGLE_GENAI_USE_VERTEXAI GOOGLE_GEMINI_BASE_URL GEMINI_CLI_HOME",
+            "GOOGLE_CLIENT_ID",
+        ),
+        (
+            "opencode",
+            {"OPENCODE_CONFIG_CONTENT": json.dumps(OPENCODE)},
+            "OPENAI_BASE_URL GROQ_API_KEY REQUESTY_API_KEY LLM OPENCODE_CONFIG XDG_DATA_HOME",
+            "AWS_PROFILE",
+        ),
+        ("wrapper", {}, "ANTHROPIC_BASE_URL CODEX_HOME GEMINI_API_KEY MISTRAL_API_KEY", ""),
+    ],
+    ids=["claude", "bedrock", "codex", "gemini", "opencode", "unknown"],
+)
+def test_it_changes_only_what_the_agents_model_ignores(tmp_path, program, own, withheld, passed):
+    withheld = [*withheld.split(), "https_proxy", "ALL_PROXY"]
+    passed = [*passed.split(), "STRIPE_API_KEY", "API_BASE_URL"]
+    exports = [f"export {name}=app" for name in (*withheld, *passed)]
+    write(script := tmp_path / "env.sh", "\n".join([f"unset {' '.join(own)}", *exports]))
+    own = own | {"HOME": str(tmp_path)}
+    command = [*wrap(script, program, own), "/usr/bin/env"]
+    done = subprocess.run(command, env=own, capture_output=True, text=True, check=True)
+    seen = dict(line.split("=", 1) for line in done.stdout.splitlines())
+    assert {name for name in seen if seen[name] == "app"} == set(passed)
+    assert own.items() <= seen.items()
+    assert all(name in done.stderr for name in withheld)
+
+
+def test_gemini_cannot_read_them_from_the_file_but_keeps_its_own_files_key(tmp_path):
+    write(tmp_path / ".gemini/.env", "GEMINI_API_KEY=own")
+    write(script := tmp_path / "env.sh", "export GEMINI_API_KEY=app GOOGLE_GEMINI_BASE_URL=app")
+    show = 'echo "${GEMINI_API_KEY-unset},${GOOGLE_GEMINI_BASE_URL-unset}"'
+    command = [*wrap(script, "gemini", {"HOME": str(tmp_path)}), "/bin/sh", "-c", show]
+    assert subprocess.check_output(command, env={}) == b"unset,\n"
