@@ -179,5 +179,5 @@ def test_the_start_names_a_port_that_cannot_be_relayed(start, tmp_path, capsys):
     isolation.announce_limits("scout", agent, tmp_path / "up")
     printed = capsys.readouterr().err
     assert "Only tools that use the proxy reach *.db.test:5432." in printed
-    assert "a.test:3000 has that port inside" in printed
+    assert "reach a.test:3000" not in printed
     assert "proxy_only" not in agent.sandbox_plan.format_json()

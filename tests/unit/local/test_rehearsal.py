@@ -147,3 +147,12 @@ def test_ctrl_c_leaves_no_clone_nor_that_of_a_killed_rehearsal(rehearse, tmp_pat
         assert len(list(tmp_path.glob("up/.try-*"))) == left
         assert len(list(tmp_path.glob("up/homes/scout.tmp/*"))) == left
     assert process.returncode == sandbox.INTERRUPTED
+
+
+@pytest.mark.suite("ci")
+def test_an_entry_that_holds_a_servers_port_is_named(rehearse):
+    listen = "python3 -c 'import socket; socket.create_server((\"\", 8080))'"
+    assert "All passed" in rehearse(listen, 'allowed_hosts = ["db.test:8080"]')
+    report = rehearse(listen, 'allowed_hosts = ["localhost:8080", "db.test:5432"]')
+    assert "The allowed localhost:8080 holds its port" in report
+    assert "db.test" not in report

@@ -123,3 +123,19 @@ def test_twelve_dead_addresses_do_not_hide_the_other_family(run_isolated, dead, 
         "tunnel a.test; plain a.test", ("a.test:80",), [*hosts, f"{live} a.test"]
     )
     assert printed.split().count(live) == 2
+
+
+@pytest.mark.parametrize("address", ["0.0.0.0", "::"])  # noqa: S104
+def test_the_agents_server_can_have_the_port_of_an_allowed_host(run_isolated, address):
+    server = f"""import socket, subprocess, sys
+family, _, _, _, address = socket.getaddrinfo("{address}", 5432)[0]
+server = socket.create_server(address, family=family, dualstack_ipv6=len(address) > 2)
+client = subprocess.Popen(["bash", "-c", "cat </dev/tcp/127.0.0.1/5432"])
+with server.accept()[0] as connection:
+    connection.sendall(b"own\\n")
+client.wait()
+subprocess.run(["bash", "-c", sys.argv[1]])"""
+    clients = f"{CLIENTS} direct a.test 5432; direct {OWN[1]} 5432"
+    script = shlex.join([os.path.realpath(sys.executable), "-ISc", server, clients])
+    printed = run_isolated(script, ("a.test:5432", f"{OWN[1]}:5432"), [f"{OWN[0]} a.test"])
+    assert printed.split() == ["own", OWN[0], OWN[1]]

@@ -20,7 +20,7 @@ from corral.local.notes import print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
 from corral.runner.forge import tokens
-from corral.runner.network import apis, launch, placeholders, refusals, relays
+from corral.runner.network import apis, placeholders, refusals, relays
 from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries
 from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
 from corral.runner.planning import git_servers
@@ -91,7 +91,7 @@ def announce_limits(
         lines.append(f"{forge.variable} stays outside, and goes only to {place}.")
     closed = [host for host in parse_entries(plan.network.hosts) if host.is_listed(reach.closed)]
     lines += [f"{host} stays closed, because it would accept any other key." for host in closed]
-    lines += _describe_relays(plan.network, reach)
+    lines += _describe_relays(reach)
     warnings = []
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
@@ -110,13 +110,10 @@ def announce_limits(
     briefing.explain(f"{name} is isolated", lines, warnings)
 
 
-def _describe_relays(network: NetworkPlan, reach: apis.Reach) -> Iterator[str]:
+def _describe_relays(reach: apis.Reach) -> Iterator[str]:
     for host in reach.allowed:
         if host.port != HTTPS_PORT and not relays.can_relay(host):
             yield f"Only tools that use the proxy reach {host}. For others, allow an exact name."
-    for host in relays.assign_addresses(network):
-        if host.port >= launch.UNPRIVILEGED_PORT_MIN:
-            yield f"{host} has that port inside, so the agent can bind it only on localhost."
 
 
 def _list_readable_secrets(

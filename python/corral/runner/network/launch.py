@@ -20,12 +20,11 @@ from corral.runner.network.plan import (
     NetworkPlan,
 )
 from corral.runner.network.relays import can_relay, plan_relays
-from corral.runner.network.spec import SPEC_VARIABLE, Relay, Route, Spec
+from corral.runner.network.spec import SPEC_VARIABLE, UNPRIVILEGED_PORT_MIN, Relay, Route, Spec
 from corral.runner.python_command import build_python_command
 from corral.runner.vendors.providers import PROVIDERS, Endpoint
 from corral.runner.vendors.registry import VENDORS
 
-UNPRIVILEGED_PORT_MIN: Final = 1024
 _FORGE_PROXY: Final = "corral.runner.forge.proxy_main"
 _LISTENERS: Final = Path(__file__).with_name("listeners.py")
 _PROXY_VARIABLE: Final = re.compile(r"((yarn_)?https?|all|no)_proxy", re.IGNORECASE)

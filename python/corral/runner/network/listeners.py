@@ -9,7 +9,20 @@ import signal
 import socket
 import sys
 
-VARIABLE = "CORRAL_LISTENERS"  # the descriptor that leads to the proxy, and how many it needs
+# The descriptor that leads to the proxy, how many listeners it needs, and how many it redirects.
+VARIABLE = "CORRAL_LISTENERS"
+_NETLINK_NETFILTER = 12
+
+
+def send_netfilter(proxy: socket.socket) -> None:
+    """Send a socket that controls this network's nftables, or none if the system refuses it."""
+    try:
+        netfilter = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+    except OSError:
+        proxy.sendall(b".")
+        return
+    with netfilter:
+        socket.send_fds(proxy, [b"."], [netfilter.fileno()])
 
 
 def send_sockets(proxy: socket.socket) -> None:
@@ -23,9 +36,11 @@ def send_sockets(proxy: socket.socket) -> None:
 
 
 def main() -> None:
-    descriptor, count = map(int, os.environ.pop(VARIABLE).split())
+    descriptor, count, redirected = map(int, os.environ.pop(VARIABLE).split())
     try:
         with socket.socket(fileno=descriptor) as proxy:
+            if redirected:
+                send_netfilter(proxy)
             for _ in range(count):
                 send_sockets(proxy)
             if not proxy.recv(1):  # which says that it listens

@@ -4,12 +4,13 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Sequence
+from collections.abc import Mapping
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from corral.runner.network import tunnels
+from corral.runner.network.binding import Endpoint
 from corral.runner.network.hosts import Host
 from corral.runner.network.policy import Policy, ProxyError
 from corral.runner.network.spec import FORGE_PORT, LOOPBACK, Spec
@@ -23,7 +24,9 @@ _FULL: Final = ProxyError(HTTPStatus.SERVICE_UNAVAILABLE, f"Over {CONNECTIONS_MA
 
 
 def run_proxy(
-    spec: Spec, listeners: Sequence[socket.socket], serve_forge: "ForgeHandler | None" = None
+    spec: Spec,
+    listeners: Mapping[socket.socket, Endpoint],
+    serve_forge: "ForgeHandler | None" = None,
 ) -> None:
     logging.disable()  # a library's message could quote a request
     asyncio.run(_Proxy(spec, serve_forge).serve(listeners))
@@ -40,8 +43,8 @@ class _Proxy:
         }
         self._forwarder: Forwarder | None = None
 
-    async def serve(self, listeners: Sequence[socket.socket]) -> None:
-        await asyncio.gather(*map(self._accept, listeners))
+    async def serve(self, listeners: Mapping[socket.socket, Endpoint]) -> None:
+        await asyncio.gather(*map(self._accept, listeners, listeners.values()))
 
     def _load_forwarder(self) -> "Forwarder":
         """aiohttp takes long to import, and a tunnel does not need it."""
@@ -50,10 +53,8 @@ class _Proxy:
         self._forwarder = self._forwarder or Forwarder(self._policy, self._spec["retry_after"])
         return self._forwarder
 
-    async def _accept(self, listener: socket.socket) -> None:
+    async def _accept(self, listener: socket.socket, endpoint: Endpoint) -> None:
         listener.setblocking(False)
-        address, port, *_ = listener.getsockname()
-        endpoint = (LOOPBACK if address == "::1" else address, port)
         tasks: dict[socket.socket, asyncio.Task[None]] = {}
         while True:
             try:
@@ -70,7 +71,7 @@ class _Proxy:
                 with connection, contextlib.suppress(OSError):
                     connection.send(tunnels.format_error(_FULL))
 
-    async def _serve_connection(self, endpoint: tuple[str, int], connection: socket.socket) -> None:
+    async def _serve_connection(self, endpoint: Endpoint, connection: socket.socket) -> None:
         routes = [route for route in self._spec["routes"] if (LOOPBACK, route["port"]) == endpoint]
         relay = self._relays.get(endpoint)
         try:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from corral.core.imports import hide_ca_bundle
 from corral.runner.network import listeners
-from corral.runner.network.binding import bind_listeners
+from corral.runner.network.binding import bind_listeners, plan_spare_ports
 from corral.runner.network.spec import FORGE_PORT, LOOPBACK, SPEC_VARIABLE, Spec
 
 if TYPE_CHECKING:
@@ -28,24 +28,25 @@ def main(serve_forge: "ForgeHandler | None" = None) -> None:
         ports.add(FORGE_PORT)
     endpoints = {(LOOPBACK, port) for port in ports}
     endpoints |= {(relay["address"], relay["port"]) for relay in spec["relays"]}
+    spare_ports = plan_spare_ports(endpoints)
     ours, theirs = socket.socketpair()
     with theirs:
         theirs.set_inheritable(True)
-        os.environ[listeners.VARIABLE] = f"{theirs.fileno()} {len(endpoints)}"
+        os.environ[listeners.VARIABLE] = f"{theirs.fileno()} {len(endpoints)} {len(spare_ports)}"
         pid = os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)
     waiter = threading.Thread(target=_exit_with, args=(pid,), daemon=True)
     waiter.start()
     _detach(spec)
     try:
         with ours:
-            sockets = bind_listeners(ours, endpoints)
+            sockets = bind_listeners(ours, endpoints, spare_ports)
     except ConnectionError:  # the sandbox has failed, and says why
         waiter.join()
         return
     if spec["routes"]:
         _import_forwarder()  # while the agent starts
     else:  # many commands never connect, and need not pay for the import
-        select.select(sockets, [], [])
+        select.select(list(sockets), [], [])
     from corral.runner.network.proxy import run_proxy
 
     run_proxy(spec, sockets, serve_forge)

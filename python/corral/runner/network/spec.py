@@ -7,6 +7,7 @@ from corral.runner.protocol.forge_route import ForgeRoute
 SPEC_VARIABLE: Final = "CORRAL_PROXY_SPEC"
 LOOPBACK: Final = "127.0.0.1"
 FORGE_PORT: Final = 61079
+UNPRIVILEGED_PORT_MIN: Final = 1024
 
 
 class Route(TypedDict):

@@ -8,9 +8,10 @@ from pathlib import Path
 
 from corral.core.errors import CorralError
 from corral.core.http import proxies
-from corral.runner.network import apis, launch
+from corral.runner.network import apis
 from corral.runner.network.hosts import Host, parse_entries, parse_url
 from corral.runner.network.plan import NetworkPlan
+from corral.runner.network.spec import UNPRIVILEGED_PORT_MIN
 from corral.runner.planning.mounts import Runner, list_servers
 from corral.runner.sandbox.confinement import SandboxPlan
 from corral.runner.vendors.registry import find_command_vendor
@@ -27,9 +28,9 @@ def close_network(
     listed = parse_entries(given.hosts)
     remote = [parse_url(server.get("url") or "") for server in list_servers(runners)]
     hosts = [*listed, *filter(None, remote), *git_servers]
-    # git and MCP clients use the proxy, and a relay would take the port from the agent's servers.
+    # git and MCP clients use the proxy, and a relay may take the port from the agent's servers.
     derived = [host for host in hosts if host not in listed and not host.is_localhost]
-    proxy_only = [host for host in derived if host.port >= launch.UNPRIVILEGED_PORT_MIN]
+    proxy_only = [host for host in derived if host.port >= UNPRIVILEGED_PORT_MIN]
     providers = [find_command_vendor(runner["command"]).provider for runner in runners]
     closed: list[Host] = []
     authorities: list[Path] = []

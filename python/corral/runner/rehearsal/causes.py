@@ -10,6 +10,8 @@ from typing import Final
 from corral.core.system import procfs
 from corral.runner.network.hosts import LOCALHOST, Host, parse_entries
 from corral.runner.network.launch import can_keep_port
+from corral.runner.network.relays import plan_relays
+from corral.runner.network.spec import UNPRIVILEGED_PORT_MIN
 from corral.runner.projects.manifests import read_manifest
 from corral.runner.rehearsal.results import Need, Remedy
 from corral.runner.rehearsal.stage import Stage
@@ -17,6 +19,7 @@ from corral.runner.rehearsal.stage import Stage
 NAMES_MAX: Final = 5
 _PORT: Final = r"(localhost|127\.0\.0\.1|::1|port)[^0-9a-z]{1,6}([0-9]{2,5})"  # also for git grep
 _REFUSED: Final = re.compile(r"(?i)conn\w* ?refused|(n't|not|unable to|failed to) connect")
+_IN_USE: Final = re.compile(r"(?i)EADDRINUSE|address (already )?in use|port .{0,20}in use")
 _NO_NETWORK: Final = re.compile(r"in name resolution|ENETUNREACH|is unreachable")
 _UNRESOLVED: Final = re.compile(
     r'(?:EAI_AGAIN|ENOTFOUND|UnknownHostException:|resolve host:|translate host name) "?(\w[\w.-]+)'
@@ -47,6 +50,7 @@ async def find_causes(stage: Stage, output: str) -> list[Need]:
     needs += await find_ports(stage, output)
     if stage.setup.sandbox.network:
         needs += _find_unresolved(output)
+    needs += await _find_held_ports(stage, output)
     if re.search(r"(?i)(socket|AF_UNIX).{0,300}too long", output):
         length = len(bytes(stage.workplace.directory))
         needs.append(Need(f"A clone's path has {length} bytes, so put Unix sockets in /tmp."))
@@ -133,6 +137,26 @@ def _find_unresolved(output: str) -> list[Need]:
         hosts = ["HOST:PORT"]
     text = "A tool bypassed the proxy, so name its server exactly, with the port."
     return [Need(text, Remedy.HOST, host) for host in dict.fromkeys(hosts)][:NAMES_MAX]
+
+
+async def _find_held_ports(stage: Stage, output: str) -> list[Need]:
+    """A relay holds a port of localhost, and without nftables that of any other host."""
+    network = stage.setup.sandbox.network
+    if network is None or not _IN_USE.search(output):
+        return []
+    sockets = await stage.shell.ask("cat /proc/net/tcp")
+    held = []
+    for host in plan_relays(network, parse_entries(network.hosts)):
+        is_listening = f":{host.port:04X} 00000000:0000 0A" in sockets
+        if is_listening and host.port >= UNPRIVILEGED_PORT_MIN:
+            held.append(host)
+    named = [host for host in held if re.search(rf"\b{host.port}\b", output)]
+    needs = []
+    for host in named or held:
+        way_out = "remove that entry" if host.is_localhost else "bind 127.0.0.1 and not 0.0.0.0"
+        text = f"The allowed {host} holds its port in the sandbox. If a server needs that port"
+        needs.append(Need(f"{text}, {way_out}, or choose another."))
+    return needs[:NAMES_MAX]
 
 
 async def find_ports(stage: Stage, output: str) -> list[Need]:
