@@ -47,8 +47,35 @@ let
       "services.cowboy.namespace.insideAddress: must be the other host address in the /30 of "
       + "hostAddress, as in 10.213.0.1 and 10.213.0.2"
     );
+
+  # Without a bridge here, another host decides who may use an agent.
+  isPrivate =
+    agent:
+    let
+      bridge = config.services.a2a-bridge or { enable = false; };
+      isOnePerson = users: users != null && lib.length users == 1 && !lib.hasInfix "*" (lib.head users);
+    in
+    if bridge.enable && bridge.agents ? ${agent} then
+      isOnePerson bridge.settings.allowed_senders || isOnePerson bridge.agents.${agent}.allowed_senders
+    else
+      !(config.services.a2a-gateway.enable or false);
+
+  subscriptions = lib.concatMap (
+    {
+      agent,
+      api,
+      option,
+      ...
+    }:
+    lib.optional (api.keyVariable == "CLAUDE_CODE_OAUTH_TOKEN" && !isPrivate agent) (
+      "${option}.keyVariable: everybody who may use ${agent} also uses this subscription, "
+      + "and Anthropic's terms forbid sharing it; use an API key, or name only its holder in "
+      + "the bridge's allowed_senders"
+    )
+  ) derived.apis;
 in
 {
+  config.warnings = lib.mkIf cfg.enable subscriptions;
   config.assertions = lib.mkIf cfg.enable (
     map (message: {
       assertion = false;

@@ -51,3 +51,21 @@ def test_both_find_the_first_mode_from_the_command_and_its_environment():
     for name, agent in agents.items():
         findings = list(check_agent(name, agent["runner"], {}, is_exposed=False))
         assert (f"agents.{name}:" in warnings) == bool(findings) == (name in unasked), name
+
+
+def test_the_modules_warn_of_a_subscription_that_can_serve_a_second_person():
+    host = """[ {
+      services.corral.enable = true;
+      services.matrix-synapse = { enable = true; settings.server_name = "m.test"; };
+      services.cowboy.agents = let
+        agent = keyVariable: {
+          runner.preset = "claude";
+          apis.anthropic = { keyFile = "/run/key"; inherit keyVariable; };
+        };
+        token = agent "CLAUDE_CODE_OAUTH_TOKEN";
+      in { open = token; team = token; own = token; keyed = agent "ANTHROPIC_API_KEY"; };
+      services.a2a-bridge.agents.team.allowed_senders = [ "@*:m.test" ];
+      services.a2a-bridge.agents.own.allowed_senders = [ "@me:m.test" ];
+    } ]"""
+    warned = [text.split(".")[3] for text in hosts.one(host, "config.warnings")]
+    assert warned == ["open", "team"]

@@ -11,7 +11,7 @@ import pytest
 from corral.local import shared_identity
 from corral.local.backups.relocation import relocate_homes
 from corral.local.config import sandboxes
-from tests.harness.agents.lab import write
+from tests.harness.agents.lab import write, write_script
 from tests.unit.local.test_isolation import start as start  # noqa: PLC0414
 from tests.unit.local.test_sandbox import configure as configure  # noqa: PLC0414
 
@@ -99,3 +99,26 @@ def test_sessions_follow_a_restore_but_no_link_out_of_their_home(tmp_path):
         assert relocate_homes(Path("/old"), tmp_path) == [homes / "scout.people/earlier"]
         assert index.execute("SELECT * FROM threads").fetchall() == [(f"{tmp_path}/a", "/older")]
     assert (marker.read_text(), outside.read_text()) == (f"{tmp_path}/work", "/old/work")
+
+
+@pytest.mark.parametrize(
+    ("flags", "variables", "is_warned"),
+    [
+        (f"{allow(ADA, BOB)} --isolate", "CLAUDE_CODE_OAUTH_TOKEN=token", True),
+        (allow("@*:example.org"), "ANTHROPIC_AUTH_TOKEN=sk-ant-oat01-token", True),
+        (allow(ADA, BOB), "", True),
+        (f"{allow(ADA, BOB)} --isolate", "", False),  # the login serves only the owner
+        (allow(ADA, BOB), "ANTHROPIC_API_KEY=key", False),
+        (allow(ADA), "CLAUDE_CODE_OAUTH_TOKEN=token", False),
+    ],
+    ids=["token", "wildcard", "login", "isolated-login", "key", "alone"],
+)
+def test_the_start_warns_of_a_shared_subscription(
+    configure, tmp_path, capsys, flags, variables, is_warned
+):
+    write(tmp_path / "keys", variables)
+    for home in (tmp_path, tmp_path / "up/homes/scout"):
+        write(home / ".claude/.credentials.json", {"claudeAiOauth": {}})
+    write_script(adapter := tmp_path / "work/claude-agent-acp")
+    configure(f"{flags} --env-file=~/keys --acp -- {adapter}").check_agents()
+    assert ("vendor's terms" in capsys.readouterr().err) == is_warned

@@ -46,7 +46,7 @@ class Keyless:
 
 def warn_of_recipient(name: str, agent: OwnAgent) -> None:
     vendor = find_command_vendor(agent.runner.get("command", ()))
-    if lines := vendor.describe_recipient(_collect_variables(agent), Path(agent.directory)):
+    if lines := vendor.describe_recipient(collect_variables(agent), Path(agent.directory)):
         problem, *steps = lines
         print_warning(f"agent {name}: {problem}", *steps)
 
@@ -70,7 +70,7 @@ def check_keyless(directory: Path) -> list[Finding]:
     return findings
 
 
-def _collect_variables(agent: OwnAgent) -> dict[str, str]:
+def collect_variables(agent: OwnAgent) -> dict[str, str]:
     variables = agent.collect_variables()
     if agent.sandbox_plan:
         variables["HOME"] = str(agent.sandbox_plan.home)
@@ -90,7 +90,7 @@ def _describe_keyless(agent: OwnAgent) -> Keyless | None:
     passed = agent.select_variables() | agent.runner.get("environment", {})
     if _has_key(vendor, passed):
         return None
-    variables = _collect_variables(agent)
+    variables = collect_variables(agent)
     folders = [Path(agent.directory)]
     if not agent.sandbox:
         folders += Path(agent.directory).parents

@@ -13,7 +13,7 @@ from corral.core.diagnosis.findings import Finding
 from corral.core.errors import ConfigError
 from corral.local import hints, unit_file
 from corral.local.briefing import Briefing
-from corral.local.config import isolation, paths
+from corral.local.config import isolation, paths, subscriptions
 from corral.local.config.description import SERVICE_TABLES, WORK_FOLDER, Description
 from corral.local.notes import print_note, print_warning
 from corral.local.servers.redis import write_private
@@ -92,6 +92,9 @@ def announce_sharing(
     name: str, described: Description, directory: Path, briefing: Briefing | None = None
 ) -> None:
     agent = described.agents[name]
+    admits_several = _admits_several(described.list_allowed(name))
+    if admits_several or described.agents_only:  # where another machine admits people
+        subscriptions.warn_of_subscription(name, agent)
     if agent.homes:
         from corral.local.config.homes import announce_homes
 
@@ -100,7 +103,7 @@ def announce_sharing(
         warning = f"{name} has no sandbox, so its users leave their homes and sessions in {folder}"
         hint = "any of them can have it read those; --isolate keeps them apart"
         print_warning(warning, hint)
-    elif agent.runner["kind"] == "acp" and _admits_several(described.list_allowed(name)):
+    elif agent.runner["kind"] == "acp" and admits_several:
         warning = f"{name}'s users can read and influence each other's work and approvals"
         print_warning(warning, "--isolate keeps them apart")
 

@@ -32,7 +32,7 @@ CARRIED = register("homes.session.carried", "a new home has the session; the cho
 
 OWNERS_LOGIN: Final = (
     "its login serves only its owner's direct chats, because the token rotates; the operator "
-    "can pass an API key, or a token from `claude setup-token`, with --env"
+    "can pass an API key with --env"
 )
 
 

@@ -133,6 +133,7 @@ class Claude(Vendor):
         r"CLAUDE_CODE_(USE_|OAUTH|API_KEY)|ANTHROPIC_(?!BASE_URL|\w*MODEL)"
     )
     login_files = (HomePath(*_HOME, ".credentials.json"),)
+    subscription_sign = '"claudeAiOauth"'
     notes = tuple(HomePath(*_HOME, name) for name in ("CLAUDE.md", "projects/*/memory", "rules"))
     rules_file = SHARED_RULES
     instructions = (
@@ -334,6 +335,10 @@ class Claude(Vendor):
             environment[_MEMORY_SWITCH] = b"0"
         else:
             environment.setdefault(_MEMORY_SWITCH, b"1")
+
+    def list_subscription_tokens(self, environment: Mapping[str, str]) -> list[str]:
+        names = select_variables("CLAUDE_CODE_OAUTH_TOKEN", environment)
+        return names or [name for name in environment if "sk-ant-oat" in environment[name]]
 
     def list_model_keys(self, environment: Mapping[str, str], folder: Path) -> list[str]:
         if switch := _find_cloud(environment):

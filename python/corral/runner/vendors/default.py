@@ -260,6 +260,11 @@ class Vendor:
     account_variables = ANY_PROVIDER  # a pattern for all that can choose its account or server
     # A pattern for more of them, by a pattern for the setting or variable that selects their cloud.
     cloud_variables: ClassVar[Mapping[str, str]] = {}
+    subscription_sign = '"refresh_token"'  # in a login file that has a plan and no API key
+
+    def list_subscription_tokens(self, environment: Mapping[str, str]) -> list[str]:
+        """Return the variables that hold the token of a person's plan."""
+        return []
 
     def list_account_variables(self, environment: Mapping[str, str], folder: Path) -> list[str]:
         """Return patterns for the variables that can choose its model's account or server."""

@@ -53,6 +53,7 @@ class Opencode(Vendor):
     reports_resets = False
     shared_commands = ()  # over ACP, its commands are prompt templates and `/compact`
     login_files = (HomePath("XDG_DATA_HOME", ".local/share", "opencode/auth.json"),)
+    subscription_sign = '"oauth"'
     session_store = HomePath("XDG_DATA_HOME", ".local/share", "opencode")
     notes = (HomePath("XDG_CONFIG_HOME", ".config", "opencode/AGENTS.md"),)
     instructions = (".config/opencode/AGENTS.md", ".config/opencode/skills", ".agents/skills")

@@ -169,7 +169,7 @@ async def test_a_login_serves_only_the_owner(runner, sandbox, tmp_path):
     write(tmp_path / "owner/.claude/.credentials.json", "{}")
     await runner.start(**SHELL)
     assert await runner.say("printf yes", **message("ada")) == "yes"
-    assert "setup-token" in (await runner.prepare("printf yes", **message("bob"))).reason
+    assert "pass an API key" in (await runner.prepare("printf yes", **message("bob"))).reason
     await runner.start(**SHELL, environment={"ANTHROPIC_API_KEY": "a-dummy-key"})
     assert await runner.say("printf yes", **message("bob")) == "yes"
 
