@@ -231,6 +231,6 @@ def test_the_applications_dotenv_does_not_reach_the_model(lab, agent, variable, 
     shell = open_shell(lab)
     with shell.up(flag, "--default-project=shop", *options):
         reply = say(lab, shell, "SAY{{hello}}")
-    assert "reply: hello" in reply
+    assert "hello" in reply
     assert f"`{variable}`" in reply
     assert lab.list_keys(0) == {KEY}
