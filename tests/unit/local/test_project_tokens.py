@@ -1,9 +1,12 @@
 """A project's token in a local deployment: its settings, the start and the rehearsal."""
 
+import socket
+
 import pytest
 
 from corral.core.errors import CorralError
 from corral.local import service, unit_file, up_options
+from corral.local.config import key_copies
 from corral.local.push_access import parse_server
 from corral.runner.forge.remotes import plan_forge
 from corral.runner.network.hosts import Host, parse_url
@@ -156,3 +159,23 @@ def test_a_clone_with_an_ssh_remote_pushes_to_gitea(rehearse, tmp_path, monkeypa
         assert refs[0]["object"] != refs[1]["object"]
         monkeypatch.setenv("SHOP_TOKEN", gitea.create_token(["read:repository"]))
         assert "scope" in rehearse(":", *name_forge("gitea", gitea.url))
+
+
+def test_an_unfinished_search_names_no_deploy_key(configure, shop, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(key_copies, "SEARCH_MAX_S", -1)
+    write(tmp_path / "up/homes/scout/notes", "")
+    configure(f"{FLAGS} {AGENT}").check_agents()
+    told = capsys.readouterr().err
+    assert "deploy key" not in told
+    assert "did not search all of its files for copies of SHOP_TOKEN." in told
+
+
+@pytest.mark.suite("ci")
+def test_a_failed_rehearsal_does_not_advise_the_forges_port(rehearse, tmp_path, monkeypatch):
+    monkeypatch.setenv("SHOP_TOKEN", TOKEN)
+    with socket.create_server(("127.0.0.1", 0)) as ssh, GitHubMock(tmp_path / "forge") as forge:
+        remote = f"ssh://git@localhost:{ssh.getsockname()[1]}/acme/shop.git"
+        run_script(f"cd shop; git remote set-url origin {remote}", tmp_path)
+        report = rehearse("false", *name_forge("github", forge.url))
+    assert "FAILED  sh" in report
+    assert "--allow-host" not in report

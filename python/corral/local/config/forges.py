@@ -42,10 +42,9 @@ def list_other_ways(agent: OwnAgent, variables: Mapping[str, str]) -> Iterator[s
             if path.is_relative_to(login) or login.is_relative_to(path):
                 yield str(max(path, login))
     yield from (name for name in _LOGIN_VARIABLES if variables.get(name))
-    yield from _list_copies(agent)
 
 
-def _list_copies(agent: OwnAgent) -> Iterator[str]:
+def search_tokens(agent: OwnAgent) -> key_copies.Search:
     """Search what the agent sees of its projects' originals for the tokens."""
     plan = agent.plan_sandbox()
     files: list[Path] = []
@@ -58,7 +57,7 @@ def _list_copies(agent: OwnAgent) -> Iterator[str]:
             files += [file for pattern in patterns for file in path.glob(pattern)]
     given = agent.collect_variables()
     sought = {forge.variable: tokens.read_token(forge, given) for forge in agent.forges.values()}
-    yield from key_copies.describe_copies(plan, sought, files)
+    return key_copies.search_copies(plan, sought, files)
 
 
 def warn_of_other_readers(name: str, agents: Mapping[str, OwnAgent]) -> None:

@@ -99,13 +99,7 @@ def announce_limits(
         warnings.append(
             f"It has no key. To let it reach its vendor with a login: {command} --login"
         )
-    if readable := list(_list_readable_secrets(agent, reach, variables)):
-        warnings.append(f"It can still read: {'; '.join(readable)}.")
-    if agent.forges and (ways := list(forges.list_other_ways(agent, variables))):
-        warnings.append(
-            "Where it reaches the server, it may push to any branch with a deploy key or another "
-            f"login: {'; '.join(ways)}. Remove or revoke what it no longer needs."
-        )
+    warnings += _describe_exposure(agent, reach, variables)
     briefing = briefing or Briefing()
     briefing.explain(f"{name} is isolated", lines, warnings)
 
@@ -114,6 +108,26 @@ def _describe_relays(reach: apis.Reach) -> Iterator[str]:
     for host in reach.allowed:
         if host.port != HTTPS_PORT and not relays.can_relay(host):
             yield f"Only tools that use the proxy reach {host}. For others, allow an exact name."
+
+
+def _describe_exposure(
+    agent: OwnAgent, reach: apis.Reach, variables: Mapping[str, str]
+) -> Iterator[str]:
+    keys = {endpoint.variable: variables[endpoint.variable].strip() for endpoint in reach.keyed}
+    search = key_copies.search_copies(agent.plan_sandbox(), keys)
+    unfinished = list(search.unfinished)
+    if readable := [*_list_readable_secrets(agent, reach, variables), *search.copies]:
+        yield f"It can still read: {'; '.join(readable)}."
+    if agent.forges:
+        search = forges.search_tokens(agent)
+        unfinished += search.unfinished
+        if ways := [*forges.list_other_ways(agent, variables), *search.copies]:
+            yield (
+                "Where it reaches the server, it may push to any branch with: "
+                f"{'; '.join(ways)}. Remove or revoke what it no longer needs."
+            )
+    if unfinished:
+        yield f"Corral did not search all of its files for copies of {', '.join(unfinished)}."
 
 
 def _list_readable_secrets(
@@ -142,8 +156,6 @@ def _list_readable_secrets(
     for name, server in agent.runner.get("mcp_servers", {}).items():
         if mcp.list_server_secrets(server) or Secrets({}, settings=server).longest_bytes:
             yield f"the secrets of the MCP server {name}"
-    keys = {endpoint.variable: variables[endpoint.variable].strip() for endpoint in reach.keyed}
-    yield from key_copies.describe_copies(plan, keys)
 
 
 def check_refusals(name: str, plan: SandboxPlan) -> list[Finding]:

@@ -7,7 +7,7 @@ import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from corral.runner.network.placeholders import KEY_MIN_CHARS, hide_copies
 from corral.runner.sandbox.confinement import SandboxPlan
@@ -18,18 +18,23 @@ COPIES_SHOWN_MAX: Final = 5
 _PACKAGE_FOLDERS: Final = ("node_modules", "site-packages", "_cacache", "registry", "pkg", ".m2")
 
 
-def describe_copies(
-    plan: SandboxPlan, keys: Mapping[str, str], files: Iterable[Path] = ()
-) -> list[str]:
+class Search(NamedTuple):
+    """A description of each copy, and the variables for which the search ended early."""
+
+    copies: list[str]
+    unfinished: list[str]
+
+
+def search_copies(plan: SandboxPlan, keys: Mapping[str, str], files: Iterable[Path] = ()) -> Search:
     """Search the `files`, the private home, and the top of each folder in which the agent works."""
     sought = {name: os.fsencode(key) for name, key in keys.items() if len(key) >= KEY_MIN_CHARS}
     if not sought:
-        return []
+        return Search([], [])
     copies: list[str] = []
     deadline_s = time.monotonic() + SEARCH_MAX_S
     for path in itertools.chain(files, _list_files(plan)):
         if len(copies) >= COPIES_SHOWN_MAX or time.monotonic() > deadline_s:
-            return [*copies, "any copy in the rest of its home, which was not searched"]
+            return Search(copies, list(sought))
         with contextlib.suppress(OSError):
             descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
             with os.fdopen(descriptor, "rb") as file:
@@ -37,7 +42,7 @@ def describe_copies(
             for name, key in sought.items():
                 if key in data and _has_copy(os.fsdecode(data), keys[name]):
                     copies.append(f"a copy of {name} in {path}")
-    return copies
+    return Search(copies, [])
 
 
 def _has_copy(text: str, key: str) -> bool:

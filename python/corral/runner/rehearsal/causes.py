@@ -166,6 +166,8 @@ async def find_ports(stage: Stage, output: str) -> list[Need]:
         return []
     entries = parse_entries((*network.hosts, *network.closed))
     ports = {port for port, _ in procfs.list_listeners()}
+    for forge in stage.setup.plan.forges.values():  # an open port would get around its filter
+        ports -= _read_ports(" ".join([forge["url"], *forge.get("remotes", ())]))
     hidden = {port for port in ports if not Host(LOCALHOST, port).is_listed(entries)}
     named = hidden & _read_ports(output)
     if not named:
