@@ -22,6 +22,7 @@ from corral.core.shapes import (
 from corral.runner.vendors import codex_work
 from corral.runner.vendors.codex_calls import find_arguments
 from corral.runner.vendors.default import (
+    NEW_STEP,
     AsyncForm,
     CommandFacts,
     HomePath,
@@ -166,6 +167,7 @@ class Codex(Vendor):
         self.has_goals = name == NAME
         self.pursues_goals_alone = name == NAME
         self._subagents = codex_work.Subagents()
+        self._message_id: object = None
 
     def outlives_prompt(self, request: Mapping[str, Any]) -> bool:
         return str(request.get("sessionId")) in self._subagents.titles
@@ -206,6 +208,11 @@ class Codex(Vendor):
                 self._has_failed = status == "systemError"
         if update.get("sessionUpdate") == "subagent_update":
             return self._subagents.translate(update)
+        # Only a turn's last message is its answer, and a wait for a command is no reported call.
+        message_id = update.get("messageId") or self._message_id
+        if update.get("sessionUpdate") == "agent_message_chunk" and message_id != self._message_id:
+            self._message_id = message_id
+            return update | {NEW_STEP: True}
         return update
 
     def explain_command(
@@ -377,6 +384,11 @@ class Codex(Vendor):
                 yield Mark.SECRET
             case {"codex": {"error": {"willRetry": True}}}:
                 yield Mark.RETRY
+            # The adapter's 1.x sends the phase. Its 2.14 does so only to JetBrains' client.
+            case {"codex": {"phase": "commentary"}}:
+                yield Mark.COMMENTARY
+            case {"codex": {"phase": "final_answer"}}:
+                yield Mark.FINAL_ANSWER
             case {"corral": "subagent"}:
                 yield Mark.SUBAGENT
         if item.get("kind") == "think" and item.get("title") == "Compact conversation":

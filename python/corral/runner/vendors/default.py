@@ -19,6 +19,7 @@ HOST_TOOL = "request_hosts"
 # Keys that `translate_update` may add to an update.
 REPLACED_TEXT = "corral/replacedText"  # the end of the text so far, which the model has abandoned
 SHELL_FOLDER = "corral/shellFolder"
+NEW_STEP = "corral/newStep"  # the model has done something since its last text, perhaps unreported
 # Each vendor's modes, its default one, and a variable that replaces that. NixOS reads it too.
 _MODES = json.loads(Path(__file__).with_name("modes.json").read_bytes())
 
@@ -85,6 +86,8 @@ class Mark(Enum):
     SUBAGENT = auto()
     DELEGATION = auto()  # the call starts a subagent, which may outlive a cancel
     NO_OUTPUT = auto()
+    COMMENTARY = auto()  # the text is a remark on the way to an answer
+    FINAL_ANSWER = auto()
     RETRY = auto()  # the model's response has broken off, and the agent asks for it again
     COMPACTION = auto()  # the call shortens the conversation's history
     PLAN_REQUEST = auto()

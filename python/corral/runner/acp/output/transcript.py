@@ -7,6 +7,7 @@ matched by shape, and unknown shapes are ignored.
 import base64
 import codecs
 import mimetypes
+import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +19,7 @@ from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment, AttachmentError
 from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from corral.core.wire.status_facts import Todo, shorten_item
+from corral.runner.acp.output.passages import Passages, quote_remarks
 from corral.runner.acp.tools.command_folders import CommandFolders
 from corral.runner.acp.tools.tool_calls import FIRST_TITLE, list_paths
 from corral.runner.projects.links import list_file_links, local_path, make_readable, replace_links
@@ -89,6 +91,7 @@ class Transcript:
         self.compaction: dict[str, Any] = {}  # the newest such tool call, with its status
         self._paragraph_start = 0  # no code block is open here
         self._conclusion_start = 0  # of the text after the last tool call
+        self._passages = Passages()
         self._has_notes = False
         self._carried: list[str] = []
         self.settings_reply = ""  # to the request's leading commands
@@ -238,9 +241,8 @@ class Transcript:
             return
         replace_links(text, self._keep_link)
         self._file_links.update(list_file_links(text))
-        kept = before + after.lstrip(b" ").lstrip(b"\n")
-        removed_bytes = len(self.text) - len(kept)
-        self._replace_text(kept)
+        removed_bytes = len(self.text) - start - len(after.lstrip(b" ").lstrip(b"\n"))
+        self._remove_range(start, removed_bytes)
         self._explained_bytes = max(self._explained_bytes - removed_bytes, len(before.rstrip()))
         if self._conclusion_start > start:
             self._conclusion_start = max(self._conclusion_start - removed_bytes, start)
@@ -252,10 +254,13 @@ class Transcript:
         return False
 
     def build_reply(self) -> tuple[bytes, list[Attachment]]:
-        """Return the text and the files, within their limits. Overflow becomes a file."""
+        """Return the text and the files, within their limits. Overflow becomes a file.
+
+        The answer and the notes come before the agent's earlier remarks.
+        """
         if self.is_quiet():
             return QUIET_REPLY.encode()[: self._rules.reply_max_bytes], []
-        self._replace_text(self._secrets.redact(bytes(self.text)))
+        self._redact_from(0)
         whole = bytes(self.text)
         if self._dropped_bytes:
             whole = b"[Earlier text was left out.]\n" + whole
@@ -263,37 +268,66 @@ class Transcript:
         is_attached = False
         if self.too_large:  # the reply's own text gets room before any linked file
             is_attached = self._attach(overflow, first=True)
-        self._attach_linked_files()
-        self._append_notices()
+        remarks = self._attach_linked_files(self._take_remarks())
+        self._append_notices(has_remarks=bool(remarks))
         if not is_attached:
-            if not self.too_large:  # notes and replaced links may have changed the size
-                return bytes(self.text), self.files
+            text = bytes(self.text)
+            if remarks:
+                answer = close_fence(text.decode().rstrip())
+                text = join_paragraphs(answer, quote_remarks(remarks)).encode()
+            # Notes, quoting and replaced links may have changed the size.
+            if len(text) <= self._rules.reply_max_bytes and not self._dropped_bytes:
+                return text, self.files
             is_attached = self._attach(overflow, first=True)
+        return self._shorten_reply(is_attached=is_attached), self.files
+
+    def _shorten_reply(self, *, is_attached: bool) -> bytes:
+        """Return the answer if it fits with the note about the rest, or else its end."""
         if is_attached:
             note = "(The reply is long. All of it is in reply.md.)"
         else:
             note = "(Earlier text was left out.)"
         limit = min(self._rules.reply_max_bytes, OVERFLOW_SHOWN_MAX_BYTES)
+        if len(self.text) < limit:
+            text = join_paragraphs(close_fence(self.text.decode().rstrip()), note).encode()
+            if len(text) <= limit:
+                return text
         ending = self.read_end(max(limit - len(note) - len("\n\n"), 1))
         text = f"{note}\n\n{ending}".encode()[:limit]
-        return text.decode(errors="ignore").encode(), self.files  # drops a cut character
+        return text.decode(errors="ignore").encode()  # drops a cut character
 
-    def _attach_linked_files(self) -> None:
-        """Attach the files that the agent has linked, and add a note on those that are not sent."""
-        self._file_links.update(list_file_links(self.text.decode()))
+    def _take_remarks(self) -> str:
+        """Take out what precedes the answer, from the agent's first words on."""
+        span = self._passages.find_remarks(self.text)
+        remarks = self.text[span]
+        self._remove_range(span.start, len(remarks))
+        return remarks.decode()
+
+    def _attach_linked_files(self, remarks: str) -> str:
+        """Attach the files that the agent has linked, and add a note on those that are not sent.
+
+        Return the remarks, whose links are replaced like those of the text.
+        """
+        self._file_links.update(list_file_links(self.text.decode()), list_file_links(remarks))
         for path in (*self._pending_links, *self._posted_links):
             self._attach_link(path)
-        if self._workspace is not None:
-            self._replace_text(replace_links(self.text.decode(), self._attach_link).encode())
-        self._replace_text(self._make_readable(self.text.decode()))
+        self._replace_text(self._replace_links(self.text.decode()))
+        self._passages = Passages()  # their offsets no longer hold
+        remarks = self._replace_links(remarks).decode()
         for sentence in self._file_notes:
             self.note(sentence)
+        return remarks
 
-    def _append_notices(self) -> None:
+    def _replace_links(self, text: str) -> bytes:
+        if self._workspace is not None:
+            text = replace_links(text, self._attach_link)
+        return self._make_readable(text)
+
+    def _append_notices(self, *, has_remarks: bool) -> None:
         """Add the notices, unless they would make a blank or quiet reply look like an answer."""
         text = self.text.decode().strip()
         is_silent = not text or (self.may_be_quiet and is_quiet_word(text))
-        if self.files or not is_silent:
+        if self.files or has_remarks or not is_silent:
             for notice in self.notices:
                 self.add_paragraph(notice)
 
@@ -315,6 +349,7 @@ class Transcript:
     def update(self, update: dict[str, Any]) -> None:
         """Apply one `session/update`. Thoughts are never shown, and plans only as progress."""
         self._folders.observe(update)
+        self._passages.observe(update)
         if abandoned := update.get(REPLACED_TEXT):
             self.remove_ending(str(abandoned))
             self._new_paragraph = True
@@ -424,7 +459,8 @@ class Transcript:
     def remove_ending(self, text: str) -> None:
         """Drop the agent's last words if they are this text, such as an error's message."""
         ending = self._secrets.redact(text.strip().encode(errors="replace"))
-        self._replace_text(self.text.rstrip().removesuffix(ending).rstrip())
+        kept_bytes = len(self.text.rstrip().removesuffix(ending).rstrip())
+        self._remove_range(kept_bytes, len(self.text) - kept_bytes)
         self._conclusion_start = min(self._conclusion_start, len(self.text))
         self._explained_bytes = min(self._explained_bytes, len(self.text))
 
@@ -432,9 +468,10 @@ class Transcript:
         """Drop the last paragraph that is exactly this text."""
         paragraph = f"\n\n{text}\n\n".encode(errors="replace")
         padded = b"\n\n" + self.text + b"\n\n"  # so that the first and last paragraphs match too
-        before, found, after = padded.rpartition(paragraph)
+        before, found, _ = padded.rpartition(paragraph)
         if text and found:
-            self._replace_text((before + b"\n\n" + after)[2:-2])
+            size = min(len(paragraph) - 2, len(self.text))  # with the blank line on one side
+            self._remove_range(min(len(before), len(self.text) - size), size)
             self._explained_bytes = min(self._explained_bytes, len(before))
 
     def _add_tool_output(self, content: list[Any]) -> None:
@@ -447,9 +484,7 @@ class Transcript:
     def _add_block(self, block: object) -> None:
         match block:
             case {"type": "text", "text": str(text)}:
-                if text.strip():
-                    self.has_answer = True
-                self._add_text(text)
+                self._add_agent_text(text)
             case {"type": "image" | "audio" as kind, "data": data, "mimeType": str(media_type)}:
                 name = f"{kind}{mimetypes.guess_extension(media_type) or ''}"
                 self._add_file(name, media_type, base64=data)
@@ -469,6 +504,19 @@ class Transcript:
         self.text = bytearray(text)
         self._paragraph_start = 0
 
+    def _remove_range(self, start: int, size: int) -> None:
+        del self.text[start : start + size]
+        self._paragraph_start = 0
+        self._passages.remove_range(start, size)
+
+    def _redact_from(self, start: int) -> None:
+        written = bytes(self.text[start:])
+        redacted = self._secrets.redact(written)
+        if redacted != written:
+            self.text[start:] = redacted
+            unchanged = os.path.commonprefix([written, redacted])  # noqa: RUF071  no paths
+            self._passages.merge_from(start + len(unchanged), len(self.text))
+
     def _end_paragraph(self) -> None:
         """Close an open code block too, so that what follows never reads as part of a command."""
         while self.text[-1:].isspace():
@@ -477,15 +525,27 @@ class Transcript:
         self.text += close_fence(paragraph).removeprefix(paragraph).encode() + b"\n\n"
         self._paragraph_start = len(self.text)
 
-    def _add_text(self, text: str) -> None:
-        if not text:
-            return
+    def _settle_paragraph(self) -> None:
         if self._new_paragraph and self.text:
             self._end_paragraph()
         self._new_paragraph = False
+
+    def _add_agent_text(self, text: str) -> None:
+        if text and (self._new_paragraph or not self.text):
+            self._settle_paragraph()
+            self._passages.begin_paragraph(len(self.text))
+        self._add_text(text)
+        if text.strip():
+            self.has_answer = True
+            self._passages.extend(len(self.text))
+
+    def _add_text(self, text: str) -> None:
+        if not text:
+            return
+        self._settle_paragraph()
         start = max(len(self.text) - self._secrets.longest_bytes, 0)  # a secret may span chunks
         self.text += self._utf16.decode(text.encode("utf-16-le", "surrogatepass")).encode()
-        self.text[start:] = self._secrets.redact(bytes(self.text[start:]))
+        self._redact_from(start)
         excess = len(self.text) - max(TEXT_MAX_BYTES, self._rules.reply_max_bytes)
         if excess > 0:
             self._drop_oldest(excess)
@@ -494,6 +554,7 @@ class Transcript:
         while self.text[size] & 0xC0 == 0x80:  # inside a UTF-8 character
             size += 1
         del self.text[:size]
+        self._passages.remove_range(0, size)
         self._dropped_bytes += size
         self._paragraph_start = max(self._paragraph_start - size, 0)
         self._conclusion_start = max(self._conclusion_start - size, 0)
