@@ -8,6 +8,7 @@ import pytest
 from corral.core.failures.kinds import Kind
 from corral.core.failures.texts import CAUSES
 from corral.core.wire.released_texts import find_reset
+from corral.runner.acp.output.passages import quote_remarks
 from corral.runner.acp.output.transcript import CUT_OFF
 from tests.agents.test_turns import CLAUDES, PRESETS, share_channels
 from tests.contract.agents import AgentChannel, files_of, house_with
@@ -55,8 +56,13 @@ async def test_a_broken_stream_does_not_run_into_its_retry(agent):
     with AgentLab() as lab:
         async with open_chat(lab, agent) as chat:
             reply = await chat.say("BREAK{{```sh\nrm -rf ./bu}} SAY{{Here is the script}}")
-    fragment = "" if agent == "claude" else f"```sh\nrm -rf ./bu\n```\n\n{CUT_OFF}\n\n"
-    assert reply.content.decode() == f"{fragment}Here is the script"
+    fragment = f"```sh\nrm -rf ./bu\n```\n\n{CUT_OFF}"
+    expected = {
+        "claude": "Here is the script",
+        "codex": f"Here is the script\n\n{quote_remarks(fragment)}",
+        "gemini": f"{fragment}\n\nHere is the script",
+    }
+    assert reply.content.decode() == expected[agent]
 
 
 async def test_claudes_question_and_link_follow_its_shell_to_another_folder(lab):

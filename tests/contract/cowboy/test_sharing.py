@@ -106,7 +106,8 @@ async def test_a_prompt_names_its_sender_only_in_a_group(chat):
 async def test_a_quiet_check_is_judged_by_the_text_after_its_last_tool_call(chat):
     assert (await chat.say("check **NOTHING_TO_REPORT**")).content == b"NOTHING_TO_REPORT"
     reply = await chat.say("check Disk full. NOTHING_TO_REPORT")
-    assert reply.content == b"I will read the status file.\n\nDisk full. NOTHING_TO_REPORT"
+    assert reply.content.startswith(b"Disk full. NOTHING_TO_REPORT\n\n")
+    assert reply.content.endswith(b"\n\n> I will read the status file.")
 
 
 async def test_only_its_setter_or_an_admin_leaves_a_stricter_mode(house):

@@ -15,6 +15,7 @@ from corral.core.wire import decisions
 from corral.core.wire.attachments import Attachment
 from corral.runner.acp.content import IMAGE_MAX_BYTES, prompt_blocks
 from corral.runner.acp.errors import ErrorSigns, describe_cause
+from corral.runner.acp.output.passages import HEADING
 from corral.runner.acp.output.transcript import CUT_OFF, Transcript
 from corral.runner.acp.questions import approvals
 from corral.runner.projects.workspace import Workspace
@@ -124,11 +125,11 @@ def test_an_abandoned_code_block_is_closed_and_marked_only_on_a_signal(fence, si
     whole = f"Here:\n{fence}sh\nrm -rf ./build\n{fence}"
     abandoned = whole.partition("ild")[0]
     call = {"sessionUpdate": "tool_call"}
-    updates = [*signals, chunk(whole) | {"messageId": "1"}, call, *signals]
+    updates = [*signals, chunk("Look.") | {"messageId": "1"}, call, *signals]
     updates += [chunk(abandoned) | {"messageId": "2"}, *signals, chunk(whole) | {"messageId": "3"}]
     for update in updates:
         transcript.update(update)
-    expected = f"{whole}\n\n{abandoned}\n{fence}\n\n{note}{whole}"
+    expected = f"{abandoned}\n{fence}\n\n{note}{whole}\n\n{HEADING}\n\n> Look."
     assert transcript.build_reply()[0].decode() == expected
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from corral.bridge.matrix.messages import HOW_TO_ANSWER
 from corral.core.wire import attachments, status_facts
+from corral.runner.acp.output.passages import HEADING
 from corral.runner.acp.questions.approvals import Permission
 from corral.runner.protocol.messages import Go, Progress
 from corral.runner.replies.choices import Choice
@@ -28,7 +29,8 @@ async def test_explanations_and_instructions_are_shown_once(runner):
         "Reply **yes**, **always**, **no**, a listed option, "
         "or **yes every time** (even if its files change)."
     )
-    assert (await runner.answer(second, "yes")).reply == b"allow_once\n\nAll pass."
+    reply = (await runner.answer(second, "yes")).reply.decode()
+    assert reply == f"All pass.\n\n{HEADING}\n\n> allow_once"
     assert b"Expires in" in (await runner.run("run make")).reply
 
 
@@ -63,7 +65,8 @@ async def test_a_client_without_a_chat_gets_everything(runner):
     await runner.start()
     result = await runner.run(f"Why.\ncall {json.dumps(PLAN)}\nEnd.", chat=None)
     assert b"Rewrite it all." in (await runner.answer(result, "go ahead", chat=None)).reply
-    assert (await runner.answer(result, "yes", chat=None)).reply == b"Why.\n\nEnd."
+    reply = (await runner.answer(result, "yes", chat=None)).reply.decode()
+    assert reply == f"End.\n\n{HEADING}\n\n> Why."
 
 
 async def test_a_plan_is_not_posted_again(runner):
