@@ -119,7 +119,8 @@ async def test_a_kill_or_restart_is_safe_only_while_no_call_runs(lab, agent):
         for end in (restart, house.stop):
             failure = await interrupt(f"RUN{{{{true}}}} {then_hold}", b"line 0", end)
             assert bool(failure.safe_stop_ms) == (end is restart)
-        assert not (await interrupt("RUN{{tail -f /dev/null}}", b"null", restart)).safe_stop_ms
+        activity = b"Scripted" if agent == "claude" else b"null"  # Codex has no descriptions
+        assert not (await interrupt("RUN{{tail -f /dev/null}}", activity, restart)).safe_stop_ms
         if agent == "claude":
             call = json.dumps({"file_path": str(lab.work / "essay"), "content": "Many words"})
             draft = f"CALL{{{{Write {call} }}}} DRAFT{{{{never}}}}"

@@ -363,6 +363,12 @@ class Claude(Vendor):
         if is_isolated or item.get("title") in ("EnterWorktree", "ExitWorktree"):
             yield Mark.DIRECTORY_CHANGE
 
+    def read_description(self, tool_call: Mapping[str, Any]) -> str:
+        match tool_call.get("rawInput"):
+            case {"command": _, "command_description": str(alias)}:
+                return super().read_description(tool_call).strip() or alias
+        return super().read_description(tool_call)
+
     def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
         return str(data.get("errorKind") or "")
 

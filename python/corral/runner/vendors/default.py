@@ -384,6 +384,13 @@ class Vendor:
     def read_async_form(self, request: Mapping[str, Any]) -> AsyncForm | None:
         return None
 
+    def read_description(self, tool_call: Mapping[str, Any]) -> str:
+        """Return the model's words about a command."""
+        match tool_call.get("rawInput"):
+            case {"command": _, "description": str(description)}:
+                return description
+        return ""
+
     def find_moves(self, tool_call: Mapping[str, Any]) -> dict[str, str]:
         """Return the new path for each old one, or an empty one for a deleted file."""
         return {}

@@ -26,6 +26,9 @@ _SETTINGS: Final = HomePath(*_HOME, ".gemini/settings.json")
 _MODE_UPDATE: Final = re.compile(r"\[MODE_UPDATE\] (\w+)")
 _PLAN_REQUEST: Final = "Requesting plan approval for: "
 _ASSIGNMENT: Final = re.compile(r"^[ \t]*(?:export[ \t]+)?(\w+)[ \t]*[=:]", re.MULTILINE)
+_COMMAND_DETAILS: Final = re.compile(
+    r"\[(?:in|current working directory) [^\]\n]*\] \((?P<description>.*)\)(?: \[background\])?"
+)
 _OTHER_LOGIN: Final = re.compile(r'"selectedType"\s*:\s*"(?!gemini-api-key")[^"]')
 
 
@@ -129,6 +132,14 @@ class Gemini(Vendor):
             return select_variables("GOOGLE_(API_KEY|APPLICATION_CREDENTIALS)", environment)
         keys = select_variables("GEMINI_API_KEY", environment)
         return keys or select_variables("GOOGLE_API_KEY", environment)
+
+    def read_description(self, tool_call: Mapping[str, Any]) -> str:
+        """It sends no arguments, but begins a command with a line about it."""
+        if tool_call.get("kind") == "execute":
+            for item in as_list(tool_call.get("content")):
+                if details := _COMMAND_DETAILS.fullmatch(read_text(item)):
+                    return details["description"]
+        return ""
 
     def find_marks(self, item: Mapping[str, Any]) -> Iterator[Mark]:
         if str(item.get("title")).startswith(_PLAN_REQUEST):

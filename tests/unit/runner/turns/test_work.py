@@ -1,5 +1,6 @@
 """An unfinished prompt's notice lists its tool calls, and claims no more than is known."""
 
+import json
 import os
 
 import pytest
@@ -113,6 +114,42 @@ async def test_a_stopped_runner_reports_the_batched_calls(runner):
     await runner.stop()
     runner.table.handle(Query(((prepared.turn, 1),)))
     assert b"edited `app.py`" in (await runner.wait_for(RunState)).work
+
+
+SCRIPT = "for f in *.py; do\n  ruff check $f\ndone"
+PURPOSE = f"Lint (all) with {KEY}"
+GEMINI_DETAILS = {"content": {"type": "text", "text": f"[in a (b)] ({PURPOSE}) [background]"}}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"rawInput": {"command": SCRIPT, "description": PURPOSE}},
+        {"rawInput": {"command": SCRIPT, "description": " ", "command_description": PURPOSE}},
+        {"content": [GEMINI_DETAILS]},
+    ],
+)
+async def test_progress_describes_a_command_that_questions_and_lists_show(
+    runner, monkeypatch, fields
+):
+    monkeypatch.setattr(run, "PROGRESS_INTERVAL_MAX_S", 0.005)
+    call = {"toolCallId": "a", "kind": "execute", "title": SCRIPT, **fields}
+    done = json.dumps(DONE | {"toolCallId": "a"})
+    steps = f"call {json.dumps(call)}\npause\nupdate {done}\nDone.\npause\nerror failed"
+    await runner.start(progress=True, environment={"API_KEY": KEY})
+    question = await runner.run(steps)
+    assert SCRIPT.encode() in question.reply
+
+    prepared = await runner.prepare("yes", approval=question.approval.encode())
+    runner.table.handle(Go(prepared.turn, 1))
+    for text in (b"", b"Done."):  # while it runs, and after it
+        while (report := await runner.wait_for(Progress)).text != text:
+            pass
+        assert report.activity == b"Lint (all) with [redacted]"
+        runner.resume_agent()
+    work = (await runner.wait_for(Finished)).result.work
+    assert b"ran `for f in" in work
+    assert b"Lint" not in work
 
 
 @pytest.mark.suite("full")

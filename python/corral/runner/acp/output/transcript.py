@@ -21,7 +21,7 @@ from corral.core.wire.schedule_requests import SCHEDULE_KEY
 from corral.core.wire.status_facts import Todo, shorten_item
 from corral.runner.acp.output.passages import Passages, quote_remarks
 from corral.runner.acp.tools.command_folders import CommandFolders
-from corral.runner.acp.tools.tool_calls import FIRST_TITLE, list_paths
+from corral.runner.acp.tools.tool_calls import FIRST_TITLE, find_description, list_paths
 from corral.runner.projects.links import list_file_links, local_path, make_readable, replace_links
 from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
@@ -157,9 +157,10 @@ class Transcript:
         self._tool_calls = earlier._tool_calls | self._tool_calls
 
     def progress(self) -> tuple[bytes, bytes]:
-        """Return the end of the text and plan so far, and the title of the newest running tool."""
+        """Return the end of the text and plan so far, and what the newest running tool does."""
         newest = next(reversed(self._tool_calls.values()), {})
-        title = self._secrets.redact_json(str(newest.get("title", "")))[:ACTIVITY_MAX_CHARS]
+        title = find_description(newest) or str(newest.get("title", ""))
+        title = self._secrets.redact_json(title)[:ACTIVITY_MAX_CHARS]
         text = join_paragraphs(self.read_end(PROGRESS_MAX_BYTES), self._checklist)
         end = text.encode(errors="replace")[-PROGRESS_MAX_BYTES:].decode(errors="ignore")
         return end.encode(), " ".join(title.split()).encode(errors="replace")

@@ -83,18 +83,28 @@ def describe_folder(folder: str, cwd: Path | None) -> str:
 def summarise(update: Mapping[str, Any], cwd: Path, secrets: Secrets) -> dict[str, str]:
     """Return what an update says about its call, each fact as one short line without secrets."""
     arguments = as_object(update.get("rawInput"))
-    raw = [update.get("title"), arguments.get("command"), list_paths(update)]
+    description = find_description(update)
+    raw = [update.get("title"), arguments.get("command"), description, list_paths(update)]
     if any(raw):
         secrets.reload()
-    title, command, paths = secrets.redact_json(raw)
+    title, command, description, paths = secrets.redact_json(raw)
     facts = {
         "kind": str(update.get("kind") or ""),
         "title": str(title or ""),
         "command": _take_command({"command": command}),
+        "description": " ".join(description.split()),
         "files": ", ".join(_name_file(path, cwd) for path in paths),
         "background": "yes" if arguments.get("run_in_background") else "",
     }
     return {name: _shorten_line(text.strip()) for name, text in facts.items() if text.strip()}
+
+
+def find_description(tool_call: Mapping[str, Any]) -> str:
+    """Return what the model says that a command is for. It may be untrue, or hold secrets."""
+    for vendor in VENDORS:
+        if description := vendor.read_description(tool_call).strip():
+            return description
+    return ""
 
 
 def read_command(update: Mapping[str, Any]) -> str:

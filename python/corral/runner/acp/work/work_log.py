@@ -172,7 +172,7 @@ class Call:
 
 
 class WorkLog:
-    """The calls of one conversation's prompt. `latest` is the title of the last one to finish."""
+    """The calls of one conversation's prompt. `latest` names the last one to finish."""
 
     def __init__(self, secrets: Secrets, cwd: Path) -> None:
         self.latest = ""
@@ -287,7 +287,7 @@ class WorkLog:
             del self._open[key]
             if not (call.blocked or call.is_draft):
                 call.state = _find_end_state(call, update)
-                self.latest = call.facts.get("title", "")
+                self.latest = call.facts.get("description") or call.facts.get("title", "")
                 if call.state == FAILED:
                     self._has_fresh_failure = True
                 if call.state != FAILED or call.heading:  # an outage also fails a compaction
