@@ -13,6 +13,7 @@ import pytest_asyncio
 from markdown_it import MarkdownIt
 
 from corral.local.stack.cowboy import DAEMON, RUNNER
+from corral.runner.acp.output.passages import HEADING
 from tests.contract.agents import AgentChannel, files_of, house_with, lines, scripted
 from tests.contract.kit import PAIRS, House
 from tests.harness.agents import irregular_acp_agent
@@ -76,7 +77,8 @@ async def test_only_the_askers_plain_yes_to_the_shown_request_approves(chat, sta
     assert b"Run deploy" in second.content
     assert (await chat.answer(first, "yes")).outcome == "approval_expired"
     assert second.content.startswith(b"ran build\n\n")
-    assert (await chat.answer(second, "no")).content == b"ran build\n\ndenied deploy"
+    reply = await chat.answer(second, "no")
+    assert reply.content.decode() == f"denied deploy\n\n{HEADING}\n\n> ran build"
     assert lines(state / "ran").count("build") == 1
     assert "deploy" not in lines(state / "ran")
 
@@ -193,7 +195,8 @@ async def test_a_secret_reaches_no_progress_question_reply_or_file(chat, state):
     question = await chat.reply(entry)
     assert b"\n[redacted]\n" in question.content
     reply = await chat.answer(question, "yes")
-    assert reply.content.startswith(b"it is [redacted]\n\nran [redacted] [file](leak.txt)")
+    assert reply.content.startswith(b"ran [redacted] [file](leak.txt)")
+    assert reply.content.endswith(b"> it is [redacted]")
     assert b"leak.txt was not sent: it contains one of the agent's secrets" in reply.content
     assert KEY[10:].encode() not in question.content
     assert files_of(reply) == files_of(await chat.say("link leak.txt")) == {}
