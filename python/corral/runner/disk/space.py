@@ -5,6 +5,8 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from corral.runner.disk import btrfs
+
 MIB: Final = 1024**2
 RESERVE_MAX_BYTES: Final = 256 * MIB
 RESERVE_SHARE: Final = 0.2
@@ -36,11 +38,15 @@ class Disk:
         folder = folder.absolute()
         self._folder = next(path for path in (folder, *folder.parents) if path.exists())
         self.device = self._folder.stat().st_dev
+        self._btrfs_counters = btrfs.find_counters(self._folder)
         self._ballast: int | None = None
 
     def measure(self) -> Space:
         stat = os.statvfs(self._folder)
-        free_bytes = stat.f_bavail * stat.f_frsize + self._measure_ballast()
+        free_bytes = stat.f_bavail * stat.f_frsize
+        if self._btrfs_counters:
+            free_bytes = max(0, free_bytes - btrfs.measure_pending(self._btrfs_counters))
+        free_bytes += self._measure_ballast()
         room_bytes = free_bytes
         size_bytes = stat.f_blocks * stat.f_frsize
         if stat.f_files:  # btrfs has no fixed number

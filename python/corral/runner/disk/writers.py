@@ -3,6 +3,8 @@
 1. Files that the work has open on that disk have grown, even deleted ones.
 2. Its write counters match the loss, and the loss ends while all work is paused.
 3. The disk loses room whenever this work runs alone. Empty files show in no counter.
+
+The first two count only for work that has also written in the latest step of the loss.
 """
 
 import asyncio
@@ -59,21 +61,16 @@ class Period:
         self._before: dict[Work, Writes] = {}
         self.follow(works)
         self.start: Space = disk.measure()
+        self.start_s = mono_s()
 
     def follow(self, works: Collection[Work]) -> None:
         """Count new work's writes from now on, and drop the work that has ended."""
         self._before = {work: self._before.get(work) or self._read(work) for work in works}
 
     def find_by_files(self) -> list[Work]:
-        amounts = {}
-        for work, before in self._before.items():
-            now = self._read(work)
-            grown = sum(
-                max(0, size - before.open_files.get(inode, 0))
-                for inode, size in now.open_files.items()
-            )
-            # It may only have opened a large file, or share one with the real writer.
-            amounts[work] = min(grown, now.sent_bytes - before.sent_bytes)
+        amounts = {
+            work: _measure_growth(before, self._read(work)) for work, before in self._before.items()
+        }
         return self._select_largest(amounts)
 
     def find_by_counters(self) -> list[Work]:
@@ -86,10 +83,27 @@ class Period:
                 stored[work] = amount
             if (amount := now.sent_bytes - before.sent_bytes) <= limit_bytes:
                 sent[work] = amount
-        has_block_device = os.major(self._disk.device) != 0
-        if has_block_device:
+        if self._has_block_device:
             return self._select_largest(stored)
         return self._select_largest(stored) or self._select_largest(sent)
+
+    def select_active(self, works: Collection[Work]) -> list[Work]:
+        """Return those of the works that have written enough to have a part in the loss."""
+        least_bytes = min(WRITTEN_MIN_BYTES, self._measure_loss() * LOSS_MIN_SHARE)
+        active = []
+        for work in works:
+            before = self._before[work]
+            now = self._read(work)
+            amount = now.stored_bytes - before.stored_bytes
+            if not self._has_block_device:
+                amount = max(amount, now.sent_bytes - before.sent_bytes)
+            if max(amount, _measure_growth(before, now)) >= max(1, least_bytes):
+                active.append(work)
+        return active
+
+    @property
+    def _has_block_device(self) -> bool:
+        return os.major(self._disk.device) != 0
 
     def _select_largest(self, amounts: Mapping[Work, int]) -> list[Work]:
         """Return the largest writers, if together they explain the loss."""
@@ -115,6 +129,15 @@ class Period:
                 writes.stored_bytes += counters["write_bytes:"] - counters["cancelled_write_bytes:"]
                 writes.open_files.update(_list_open_files(folder, self._disk.device))
         return writes
+
+
+def _measure_growth(before: Writes, now: Writes) -> int:
+    """Return how much a work has added to its open files."""
+    grown_bytes = sum(
+        max(0, size - before.open_files.get(inode, 0)) for inode, size in now.open_files.items()
+    )
+    # It may only have opened a large file, or share one with the real writer.
+    return min(grown_bytes, now.sent_bytes - before.sent_bytes)
 
 
 def _list_open_files(process: Path, device: int) -> Iterator[tuple[int, int]]:
@@ -162,12 +185,12 @@ class Pause:
 
 
 async def find_fillers(
-    disk: Disk, period: Period, works: Collection[Work], pause: Pause
+    disk: Disk, period: Period, step: Period, works: Collection[Work], pause: Pause
 ) -> list[Work]:
-    """Return the work that has caused the period's loss. All of it must be suspended."""
-    if found := period.find_by_files():
+    """Return the work that is causing the period's loss. All of it must be suspended."""
+    if found := step.select_active(period.find_by_files()):
         return found
-    if found := period.find_by_counters():
+    if found := step.select_active(period.find_by_counters()):
         for _ in range(NOISY_ROUNDS_MAX + 1):
             if not await _loses_room(disk, SLOT_S):
                 return found
