@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from corral import programs
+from corral.core.wire.decisions import APPROVAL_KEY
 from corral.local import say, say_gateway
 from corral.main import cli
 
@@ -67,3 +68,18 @@ def test_say_sends_no_chat_command_to_a_model(tmp_path, monkeypatch, text):
 
 def test_a_named_directory_is_not_replaced_by_the_host():
     assert "no deployment is running in absent" in refuse("say --dir absent hello")
+
+
+def test_say_does_not_give_its_answer_to_an_earlier_approval(tmp_path, monkeypatch):
+    def ask(text):
+        message = {"messageId": text, "role": "ROLE_AGENT", "parts": [{"text": text}]}
+        message["metadata"] = {APPROVAL_KEY: {"id": "earlier"}}
+        status = {"state": "TASK_STATE_INPUT_REQUIRED", "message": message}
+        return {"id": "t", "contextId": "say", "status": status}
+
+    (tmp_path / "socket").touch()
+    again = ask("Unclear. Run this?")
+    call = AsyncMock(side_effect=[{"tasks": [ask("Run this?")]}, {"task": again}, again])
+    monkeypatch.setattr(say_gateway.RpcClient, "call", call)
+    assert '"outcome": "answer_unclear"' in refuse("say --json --answer yes hello")
+    assert call.await_count == 3
