@@ -137,5 +137,20 @@ client.wait()
 subprocess.run(["bash", "-c", sys.argv[1]])"""
     clients = f"{CLIENTS} direct a.test 5432; direct {OWN[1]} 5432"
     script = shlex.join([os.path.realpath(sys.executable), "-ISc", server, clients])
-    printed = run_isolated(script, ("a.test:5432", f"{OWN[1]}:5432"), [f"{OWN[0]} a.test"])
+    allowed = ("a.test:5432", f"{OWN[1]}:5432", *(f"b.test:{port}" for port in range(6000, 6300)))
+    printed = run_isolated(script, allowed, [f"{OWN[0]} a.test"])
     assert printed.split() == ["own", OWN[0], OWN[1]]
+
+
+@pytest.mark.parametrize("has_netlink", [False, True])
+def test_without_nftables_a_relay_keeps_the_hosts_port(run_on_machine, has_netlink):
+    """Here, the proxy has no rights over the network."""
+    code = f"""import socket, sys; sys.path = {sys.path}
+from corral.runner.network import binding, listeners
+ours, theirs = socket.socketpair()
+listeners.send_netfilter(theirs) if {has_netlink} else theirs.send(b".")
+listeners.send_sockets(theirs)
+endpoints = [("127.61.0.1", 8080)]
+(listener,) = binding.bind_listeners(ours, endpoints, binding.plan_spare_ports(endpoints))
+print(*listener.getsockname())"""
+    assert run_on_machine([sys.executable, "-c", code], [], None) == "127.61.0.1 8080\n"

@@ -4,6 +4,7 @@ The numbers are those of <linux/netfilter/nf_tables.h>. An attribute's number is
 `_pack_attributes`. Each expression works on the first register.
 """
 
+import contextlib
 import os
 import socket
 import struct
@@ -18,7 +19,7 @@ _NEW_TABLE: Final = _NFTABLES << 8
 _NEW_CHAIN: Final = _NEW_TABLE + 3
 _NEW_RULE: Final = _NEW_TABLE + 6
 _REQUEST: Final = 0x1
-_CREATE: Final = 0x404  # and acknowledge
+_CREATE: Final = 0x400  # without acknowledgements, which could overflow the socket
 _OUTPUT_HOOK: Final = 3
 _REGISTER: Final = 1
 _EQUAL: Final = 0
@@ -36,17 +37,18 @@ def redirect_ports(netfilter: socket.socket, targets: Mapping[tuple[str, int], i
     chain = _pack_attributes(
         _NAME, None, _NAME, _pack_attributes(_OUTPUT_HOOK, 0), None, None, "nat"
     )
-    changes = [_pack_message(_NEW_TABLE, _pack_attributes(_NAME)), _pack_message(_NEW_CHAIN, chain)]
+    batch = [_pack_message(_BATCH_BEGIN), _pack_message(_NEW_TABLE, _pack_attributes(_NAME))]
+    batch.append(_pack_message(_NEW_CHAIN, chain))
     for (address, port), target in targets.items():
-        changes.append(_pack_message(_NEW_RULE, _pack_rule(address, port, target)))
-    batch = [_pack_message(_BATCH_BEGIN), *changes, _pack_message(_BATCH_END)]
+        batch.append(_pack_message(_NEW_RULE, _pack_rule(address, port, target)))
+    batch.append(_pack_message(_BATCH_END))
     # With an address, the kernel checks only the sender's rights, and not the socket's creator's.
     netfilter.sendto(b"".join(batch), (0, 0))
-    for _ in changes:  # it has applied all or none, and has queued its responses
-        response = netfilter.recv(_HEADER.size + 4, socket.MSG_DONTWAIT)
-        (error,) = struct.unpack_from("=i", response, _HEADER.size)
-        if error:
-            raise OSError(-error, os.strerror(-error))
+    with contextlib.suppress(BlockingIOError):  # it has applied all or none, and queued each error
+        while response := netfilter.recv(_HEADER.size + 4, socket.MSG_DONTWAIT):
+            (error,) = struct.unpack_from("=i", response, _HEADER.size)
+            if error:
+                raise OSError(-error, os.strerror(-error))
 
 
 def _pack_rule(address: str, port: int, target: int) -> bytes:
