@@ -54,6 +54,10 @@ class Homes:
     def is_personal(self, channel: Channel) -> bool:
         return choice.is_personal(self.read_name(channel))
 
+    def has_home(self, channel: Channel) -> bool:
+        name = self.read_name(channel)
+        return bool(name) and self._locate_home(name).is_dir()
+
     def choose(self, channel: Channel, request: PrepareRequest) -> str:
         inherited = self.read_name(self._find_first(channel, request), records.GROUP_HOME)
         return choice.choose_home(self.plan, request, self.read_name(channel), inherited)

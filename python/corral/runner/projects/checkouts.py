@@ -18,19 +18,34 @@ from pathlib import Path
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
+from corral.runner.network.plan import Egress
 from corral.runner.projects.clone_paths import ClonePaths, parse_project
 from corral.runner.projects.cloning import CloneRequest, SourceError, create_clone
 from corral.runner.projects.git import CommandError, Git
-from corral.runner.projects.manifests import remove_manifest
+from corral.runner.projects.manifests import (
+    Manifest,
+    read_manifest,
+    remove_manifest,
+    write_manifest,
+)
+from corral.runner.projects.merges.clone import UsedClone
+from corral.runner.projects.merges.copies import has_copies
 from corral.runner.projects.pushed_branches import record_pushed_branch
+from corral.runner.projects.repository import resolve
 from corral.runner.projects.unfinished import list_work
+from corral.runner.projects.working_tree import RepositoryError
 from corral.runner.protocol.messages import Clone, RunOutcome
 from corral.runner.protocol.plan import AcpPlan
 from corral.runner.replies.outcome import AgentError
+from corral.runner.storage import records
+from corral.runner.storage.directories import Channel
 from corral.runner.supervision.launcher import Launcher
 
 TEMPORARY_PREFIX = ".temporary-"
 UNKNOWN_WORK = "contents that git could not inspect"
+UNCONFIRMED_WORK = "pushed commits that the remote did not confirm"
+REMOTE_TIMEOUT_S = 20.0  # for one clone
+REMOTES_TIMEOUT_S = 60.0  # for one search for room
 LISTING_TIMEOUT_S = 20.0
 BRANCH_MAX_CHARS = 200
 INSPECTIONS_MAX = 4  # at a time, for a listing
@@ -65,6 +80,7 @@ class Checkouts:
         self._lock = asyncio.Lock()
         self._used: set[Path] = set()  # since the current search for room began
         self._kept: dict[Path, tuple[list[int], float]] = {}  # its versions, and an expiry
+        self._unconfirmed: set[Path] = set()  # at the last attempt to remove them
 
     async def provide(self, request: CloneRequest, entry: Path | None = None) -> str:
         """Clone unless the checkout exists, and describe a new one. Raises `AgentError`."""
@@ -91,6 +107,8 @@ class Checkouts:
         if entry := self.paths.list_existing().get(checkout):
             new_entry = self.paths.locate_entry(parse_project(entry), str(uuid.uuid4()))
             aside = self.paths.locate(new_entry)
+            with contextlib.suppress(OSError):
+                write_manifest(aside, Manifest(session=read_manifest(checkout).session))
             self.paths.link(new_entry, aside)
             checkout.rename(aside)
             self.paths.remove_if_dangling(entry)
@@ -138,6 +156,8 @@ class Checkouts:
             async with asyncio.timeout(LISTING_TIMEOUT_S), slots:
                 work = await self.describe_work(checkout)
                 branch = await self.read_branch(checkout)
+        if not work and checkout in self._unconfirmed:
+            work = UNCONFIRMED_WORK
         return Clone(
             project=parse_project(entry),
             path=str(checkout),
@@ -149,6 +169,7 @@ class Checkouts:
     def mark_used(self, checkout: Path) -> bool:
         """Return whether the checkout exists. The least recently used one is removed first."""
         self._used.add(checkout)
+        self._unconfirmed.discard(checkout)
         try:
             os.utime(checkout)
         except FileNotFoundError:
@@ -167,22 +188,26 @@ class Checkouts:
         return description
 
     async def _make_room(self) -> None:
-        checkouts = sorted(self.paths.list_existing(), key=lambda path: path.lstat().st_mtime_ns)
+        entries = self.paths.list_existing()
+        checkouts = sorted(entries, key=lambda path: path.lstat().st_mtime_ns)
         excess = len(checkouts) + 1 - self._plan.checkouts_max
         now_s = time.monotonic()
         self._kept = {path: kept for path, kept in self._kept.items() if kept[1] > now_s}
+        deadline_s = asyncio.get_running_loop().time() + REMOTES_TIMEOUT_S
         for checkout in checkouts:
-            if excess > 0 and await self._remove_if_unused(checkout):
+            project = parse_project(entries[checkout])
+            if excess > 0 and await self._remove_if_unused(checkout, project, deadline_s):
                 excess -= 1
         if excess > 0:
             detail = (
-                "all checkouts are in use or have uncommitted or unpushed work; "
+                "all checkouts are in use or have uncommitted or unpushed work, "
+                "or pushed work that the remote did not confirm; "
                 "finish some in other conversations, or ask the operator to run `corral clones` "
                 "or raise checkouts_max"
             )
             raise AgentError(RunOutcome.START_FAILED, detail, f"checkouts: {self.directory}")
 
-    async def _remove_if_unused(self, checkout: Path) -> bool:
+    async def _remove_if_unused(self, checkout: Path, project: str, deadline_s: float) -> bool:
         """Remove a checkout that is idle and has no unfinished work. Return whether it is gone."""
         if self._is_busy(checkout) or await self._may_have_work(checkout):
             return False
@@ -190,6 +215,10 @@ class Checkouts:
             return False
         self._used.discard(checkout)
         await self._vacate(checkout)
+        if not await self._confirm_pushes(checkout, project, deadline_s):
+            self._unconfirmed.add(checkout)
+            self._kept[checkout] = (_read_versions(checkout), time.monotonic() + KEEP_S)
+            return False
         await record_pushed_branch(self.git, checkout)
         # A turn may have run there since the first look.
         if await self.describe_work(checkout) or checkout in self._used or self._is_busy(checkout):
@@ -200,6 +229,27 @@ class Checkouts:
         _log.info("checkout_removed", path=str(checkout))
         await self._remove_leftovers()
         return True
+
+    async def _confirm_pushes(self, checkout: Path, project: str, deadline_s: float) -> bool:
+        """Whether the clone has no commits of its own, or the remote still has their changes."""
+        settings = self._plan.projects.get(project)
+        base_branch = settings.get("base_branch") if settings else ""
+        limit_s = min(deadline_s, asyncio.get_running_loop().time() + REMOTE_TIMEOUT_S)
+        try:
+            return await has_copies(self._open_clone(checkout, project), base_branch or "", limit_s)
+        except (RepositoryError, CommandError, OSError):  # includes the timeout
+            return not os.path.lexists(checkout)  # noqa: ASYNC240  the runner has no threads
+
+    def _open_clone(self, checkout: Path, project: str) -> UsedClone:
+        """Git gets the home and the hosts of the conversation that the clone was made for."""
+        git = self.git
+        egress = Egress(uses_keys=False, forge=self._plan.forges.get(project))
+        if session := read_manifest(checkout).session:
+            channel = Channel(self.directory.parent.parent, session)
+            egress = egress._replace(granted=channel.locate_record(records.HOSTS))
+            if git.homes and git.homes.has_home(channel):
+                git = git.enter_home(channel)
+        return UsedClone(git, resolve(checkout.parent) / checkout.name, egress)
 
     async def _may_have_work(self, checkout: Path) -> bool:
         """Only a yes is remembered, so that a further refusal runs no git."""

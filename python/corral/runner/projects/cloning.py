@@ -48,6 +48,7 @@ class CloneRequest(NamedTuple):
     branch: str
     is_replacement: bool = False
     forge: ForgeRoute | None = None
+    session: str = ""
 
 
 class SourceError(CommandError):
@@ -116,7 +117,8 @@ class _Builder:
         target = ""
         if self._request.forge and base != "HEAD":
             target = Base(self._clone, self._source, base, self._prefixes).find_published()
-        manifest = Manifest(" ".join(self._for_model), self._ignored.copied, plain_words, target)
+        note = " ".join(self._for_model)
+        manifest = Manifest(note, self._ignored.copied, plain_words, target, self._request.session)
         write_manifest(self._request.checkout, manifest)
         return " ".join(self._sentences)
 

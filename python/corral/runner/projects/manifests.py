@@ -20,11 +20,12 @@ class Manifest:
     copied: dict[str, str] = field(default_factory=dict, repr=False)
     plain_words: list[str] = field(default_factory=list, repr=False)
     base: str = ""  # for pull requests: the remote's branch from which the clone started
+    session: str = ""  # of the conversation, whose logins reach the remote
 
 
 def write_manifest(checkout: Path, manifest: Manifest) -> None:
     """Call this before the clone gets its name. Raises `OSError`."""
-    if manifest.note or manifest.copied or manifest.base:
+    if manifest.note or manifest.copied or manifest.base or manifest.session:
         write_durably(_locate(checkout), json.dumps(asdict(manifest)).encode())
     else:
         remove_manifest(checkout)
@@ -36,7 +37,8 @@ def read_manifest(checkout: Path) -> Manifest:
         match json.loads(_locate(checkout).read_bytes()):
             case {"note": str(note), "copied": dict(copied), **rest}:
                 base = str(rest.get("base", ""))
-                return Manifest(note, copied, as_list(rest.get("plain_words")), base)
+                session = str(rest.get("session", ""))
+                return Manifest(note, copied, as_list(rest.get("plain_words")), base, session)
     return Manifest()
 
 

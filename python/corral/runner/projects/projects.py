@@ -154,7 +154,9 @@ class Projects:
             Lineage(channel, location.first_session).remove_merge(location.project)
         was_here = _read_name(channel) == location.project and not change
         forge = self._plan.forges.get(location.project)
-        request = CloneRequest(project, location.directory, location.branch, was_here, forge)
+        request = CloneRequest(
+            project, location.directory, location.branch, was_here, forge, channel.session
+        )
         entry = self._locate_entry(channel, location.project, location.first_session)
         description = await self._checkouts.provide(request, entry)
         if entry != location.directory and not _has_short_clone(channel, location.project):

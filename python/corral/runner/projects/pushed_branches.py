@@ -8,6 +8,7 @@ from corral.runner.projects.git import CommandError, Git
 from corral.runner.storage.directories import write_durably
 
 CLONED_REFS = "refs/corral/cloned"  # what the source had; no commit in there is the agent's work
+FETCHED_REFS = "refs/corral/fetched"  # what merge checks have downloaded; neither work nor a copy
 BRANCH_KEY = "corral.branch"  # the conversation's branch, whichever one the agent is on
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from corral.runner.projects.git import CommandError, Git
-from corral.runner.projects.pushed_branches import CLONED_REFS
+from corral.runner.projects.pushed_branches import CLONED_REFS, FETCHED_REFS
 from corral.runner.projects.repository import resolve
 
 _STATUS = (
@@ -16,7 +16,7 @@ _STATUS = (
     "--untracked-files=normal",
     "--ignore-submodules=none",
 )
-_UNPUSHED = ("--all", "--not", "--remotes", f"--glob={CLONED_REFS}")
+_UNPUSHED = (f"--exclude={FETCHED_REFS}/*", "--all", "--not", "--remotes", f"--glob={CLONED_REFS}")
 _SUBMODULE_ENTRY = re.compile(r"(?:\A|\0)160000 [^\t]*\t([^\0]+)")
 
 
@@ -40,11 +40,16 @@ async def list_work(git: Git, checkout: Path) -> list[str]:
     return work
 
 
+def list_submodules(root: Path) -> list[Path]:
+    """Return the repositories that git keeps for the clone's submodules."""
+    return list(_list_repositories(root / ".git/modules"))
+
+
 async def _has_submodule_work(git: Git, checkout: Path) -> bool:
     """Inspect each working tree, and then each repository, which outlasts `git rm`."""
     root = resolve(checkout)
     trees = [root]
-    repositories = set(_list_repositories(root / ".git/modules"))
+    repositories = set(list_submodules(root))
     while trees:
         parent = trees.pop()
         index = await git.run_in(checkout, "-C", str(parent), "ls-files", "--stage", "-z")

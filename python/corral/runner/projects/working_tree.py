@@ -105,7 +105,8 @@ class WorkingTree:
     async def read_reflog(self) -> list[ReflogEntry]:
         """Return what has moved HEAD and the branches, including the remotes' branches."""
         options = ("-g", f"-{HISTORY_MAX}", "--no-show-signature", "--format=%H %gD %gs")
-        listing = await self.ask("log", *options, "HEAD", "--branches", "--remotes", "--")
+        refs = ("--ignore-missing", "HEAD", "--branches", "--remotes")
+        listing = await self.ask("log", *options, *refs, "--")
         entries = []
         for commit, ref, action in re.findall(r"(?m)^(\w+) (\S+)@\{.*?\} (.*)", listing):
             name = ref.removeprefix("refs/remotes/")

@@ -8,7 +8,7 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.work import Action
 from corral.runner.handoff.locks import TerminalLocks
 from corral.runner.network.plan import NetworkPlan
-from corral.runner.projects.merges import moves, watch
+from corral.runner.projects.merges import moves, squashes, watch
 from corral.runner.protocol.messages import Go
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_background_work import CHANNEL, SLEEP, ask, run_call, say
@@ -158,7 +158,9 @@ async def test_work_that_was_deleted_without_a_merge_counts_as_unpushed(shop, sc
     await push_work(shop)
     shop.run("echo '* merge=ours' >.git/info/attributes; git config merge.ours.driver true")
     review(shop, f"{script}; {DELETE}")
-    assert (await return_later(shop)).count("was deleted. The clone keeps its base") == 2
+    assert (await return_later(shop)).count(
+        "is gone from the remote. The clone keeps its base"
+    ) == 2
     assert "pushed branch" not in await return_later(shop)
     assert shop.run("cat file") == "work"
     assert "unpushed commit" in (await list_clones(shop.runner))[0].work
@@ -180,9 +182,10 @@ async def test_work_that_was_deleted_without_a_merge_counts_as_unpushed(shop, sc
 async def test_nothing_happens_without_a_merge_or_a_deletion(shop, work):
     await shop.open(PLAIN)
     review(shop, OTHER, "main")
-    before = shop.run(f"{work}; {STATE}; git for-each-ref")
+    refs = "git for-each-ref refs/heads refs/remotes refs/corral/cloned"
+    before = shop.run(f"{work}; {STATE}; {refs}")
     assert "pushed branch" not in await return_later(shop)
-    assert shop.run(f"{STATE}; git for-each-ref") == before
+    assert shop.run(f"{STATE}; {refs}") == before
 
 
 @pytest.mark.parametrize(
@@ -416,3 +419,186 @@ async def test_a_checkout_that_fails_halfway_is_undone(shop):
         git config filter.own.smudge false; git config filter.own.required true; {STATE}""")
     assert "could not check out" in await return_later(shop)
     assert shop.run(STATE) == before
+
+
+@QUICK
+async def test_other_content_in_the_same_files_is_no_merge(shop):
+    await push_work(shop, work=f"echo work | tee file >new; git add .; {COMMIT} Work; {PUSH}")
+    review(shop, f"echo work >file; echo rival >new; git add .; {COMMIT} Rival")
+    assert "pushed branch" not in await return_later(shop)
+    assert shop.run("cat new") == "work"
+
+
+# Git reports that it cannot write or remove these files, and switches the branch all the same.
+FAILED_WRITES = {
+    "cut": "printf la >file",
+    "old": "git show $old:file >file",
+    "missing": "rm other",
+    "left": "mkdir docs; git show $old:docs/page >docs/page",
+}
+
+
+def break_checkout(shop, damage, status=1):
+    git = shop.run("command -v git")
+    shop.run(f"""hook ~/bin/git 'case "$*" in *" checkout "*)
+        cd {shop.clone}; old=$({git} rev-parse @); {git} "$@"; {damage}; exit {status}; esac
+        exec {git} "$@"'""")
+
+
+@pytest.mark.parametrize("end", [DELETE, "true"], ids=["same-branch", "new-branch"])
+@pytest.mark.parametrize("kind", FAILED_WRITES)
+async def test_a_checkout_that_switches_without_its_files_is_undone(shop, kind, end):
+    await push_work(shop)
+    review(shop, f"{SQUASH}; git rm -qr docs; {LATER}; {end}")
+    before = shop.run(f"{STATE}; git branch")
+    break_checkout(shop, FAILED_WRITES[kind], status=int(kind != "left"))
+    reply = await return_later(shop)
+    assert (reply.count("could not check out"), MOVED in reply) == (2, False)
+    assert shop.run(f"rm ~/bin/git; {STATE}; git branch") == before
+    assert MOVED in await return_later(shop)
+    assert_on_base(shop)
+
+
+@QUICK
+async def test_a_file_that_git_cannot_write_whole_undoes_the_move(shop):
+    await push_work(shop)
+    review(shop, f"{SQUASH}; seq 9999 >file; {COMMIT} Long -a")
+    limit = 'case "$*" in *" checkout "*) trap "" XFSZ; ulimit -f 8; esac'
+    before = shop.run(f"""hook ~/bin/git '{limit}; exec '$(command -v git)' "$@"'; {STATE}""")
+    assert (await return_later(shop)).count("could not check out") == 2
+    assert shop.run(STATE) == before
+
+
+@CI
+async def test_a_move_that_cannot_be_undone_is_told_to_the_person_and_the_model(shop):
+    await push_work(shop)
+    review(shop, f"{SQUASH}; {LATER}")
+    break_checkout(shop, "echo damaged >file")
+    reply = await return_later(shop)
+    assert (reply.count("Files may be old or incomplete"), MOVED in reply) == (2, False)
+
+
+async def test_a_file_with_the_wrong_line_ends_does_not_undo_a_move(shop):
+    await push_work(shop)
+    files = r"printf 'a\r\n' >dos; git add dos; echo 'dos text' >.gitattributes; git add .git?*"
+    review(shop, f"{SQUASH}; {files}; {COMMIT} Dos")
+    break_checkout(shop, "touch -d tomorrow dos", status=0)
+    assert MOVED in await return_later(shop)
+
+
+RENAME = "git -C ~/remote branch -m main trunk"
+SUGGESTION = f"git switch -qd FETCH_HEAD; {LATER}; git push -q ~/remote HEAD:"
+SQUASH_SUGGESTION = f"git switch -q main; {LATER} -m Squash; {DELETE}"
+
+
+@QUICK
+async def test_without_a_base_a_deleted_branch_is_reported_and_its_clone_kept(shop):
+    await push_work(shop)
+    shop.run(f"branch=$(git branch --show-current); {RENAME}; {DELETE}")
+    assert "did not confirm" in (await shop.runner.run("hello", session="second")).detail
+    assert "did not confirm" in (await list_clones(shop.runner))[0].work
+    news = "is gone from the remote. The clone keeps its base, because origin/main no longer exists"
+    assert (await return_later(shop)).count(news) == 2
+    assert "unpushed commits" in (await list_clones(shop.runner))[0].work
+
+
+@pytest.mark.parametrize(
+    ("script", "is_removed"),
+    [
+        (DELETE, False),
+        (f"git cherry-pick FETCH_HEAD~; {DELETE}", False),
+        ("git push -qf ~/remote HEAD:$branch", False),
+        ("mv ~/remote ~/away", False),
+        (f"{SUGGESTION}$branch; {SQUASH_SUGGESTION}", False),
+        (f"{SUGGESTION}refs/pull/7/head; {SQUASH_SUGGESTION}", True),
+        (f"{SUGGESTION}$branch", True),
+        (f"{SQUASH}; {DELETE}", True),
+        (f"{MERGES['merge']}; git push -q ~/remote main; {RENAME}; {DELETE}; exit", True),
+    ],
+)
+async def test_an_abandoned_clone_is_removed_only_if_the_remote_has_its_work(
+    shop, script, is_removed
+):
+    await push_work(shop)
+    review(shop, f"{script}; git push -q ~/remote main || true; exit")
+    await shop.runner.run("hello", session="second")
+    assert shop.clone.exists() != is_removed
+
+
+@pytest.mark.parametrize("end", ["true", "git -C ~/seed branch -D fix"])
+async def test_a_submodules_pushed_work_needs_a_copy_too(shop, end):
+    await shop.open(f"{PLAIN}; git submodule -q add ~/seed lib; {COMMIT} Lib; {PUSH}")
+    shop.run(f"""git submodule -q update --init; cd lib; git switch -qc fix; {COMMIT} Fix; {PUSH}
+        git switch -qd @~; {end}""")
+    await shop.runner.run("hello", session="second")
+    assert shop.clone.exists() == (end != "true")
+
+
+async def test_a_clone_on_an_empty_branch_is_removed(shop):
+    await shop.open(f"{PLAIN}; git switch -q --orphan new")
+    await shop.runner.say("hello", session="second")
+    assert not shop.clone.exists()
+
+
+@pytest.mark.parametrize("proof", ["refs/pull/7/head", "refs/merge-requests/7/head", "look", ""])
+async def test_a_squashed_suggestion_is_a_merge_if_git_has_seen_it(shop, proof):
+    await push_work(shop)
+    review(shop, f"{SUGGESTION}{proof if '/' in proof else '$branch'}; exit")
+    if proof == "look":
+        assert "pushed branch" not in await return_later(shop)
+    review(shop, SQUASH_SUGGESTION)
+    reply = await return_later(shop)
+    assert ("was merged" in reply, "is gone" in reply) == (bool(proof), not proof)
+    assert shop.run("cat file") == ("later" if proof else "work")
+
+
+COUNT_BYTES = """hook ~/spy 'git upload-pack "$@" | tee -a ~/sent'
+    git config remote.origin.uploadpack ~/spy"""
+
+
+@CI
+async def test_each_object_is_downloaded_once_and_each_trial_merge_runs_once(shop, monkeypatch):
+    trials = []
+    adds_nothing = squashes._adds_nothing
+
+    async def count(clone, base, commit):
+        trials.append(base)
+        return await adds_nothing(clone, base, commit)
+
+    monkeypatch.setattr(squashes, "_adds_nothing", count)
+    await push_work(shop, work=f"{WORK}; {PUSH}; {COUNT_BYTES}")
+    for _ in range(3):
+        review(shop, f"head -c 100000 /dev/urandom >file; {COMMIT} Big -a")
+        assert "pushed branch" not in await return_later(shop)
+    assert 300_000 < (shop.home / "sent").stat().st_size < 350_000
+    assert len(trials) == len(set(trials)) == 3
+    assert [one.work for one in await list_clones(shop.runner)] == [""]
+
+
+@pytest.mark.parametrize("kind", [pytest.param("plain", marks=CI), "shallow", "blobless", "sha256"])
+async def test_an_idle_poll_reads_no_other_branch(shop, monkeypatch, seen, kind):
+    polls = asyncio.Queue()
+    reads = []
+    read_branches = watch.read_branches
+
+    def hand_over(watcher):
+        polls.put_nowait(watcher)
+
+    monkeypatch.setattr(watch.MergeWatch, "_schedule_poll", hand_over)
+    monkeypatch.setattr(watch, "read_branches", lambda one: reads.append(1) or read_branches(one))
+    source = SOURCES.get(kind, PLAIN) + f"; {PUSH}" * (kind == "sha256")
+    await push_work(shop, source, f"{COMMIT} Work; {PUSH}; {PUSH}:unrelated; {COUNT_BYTES}")
+    shop.run("git update-ref -d refs/remotes/origin/unrelated")
+    await shop.runner.say("hello")
+    watcher = await polls.get()
+    await watcher.close()
+    await watcher._look()
+    shop.run(": >~/sent")
+    reads.clear()
+    await watcher._look()
+    sent = (shop.home / "sent").read_bytes()
+    assert (b"refs/heads/main" in sent, b"unrelated" in sent, reads) == (True, False, [])
+    assert shop.run("find .git -type l") == ""
+    shop.run("git -C ~/remote branch -D $(git branch --show-current)")
+    await watcher._look()
+    assert seen.is_set()

@@ -54,6 +54,15 @@ class UsedClone:
         )
         return os.fsdecode(output).removesuffix("\n")
 
+    async def run_script(self, script: str, *arguments: str) -> str:
+        command = ("/bin/sh", "-ec", f'cd "$0"; {script}', str(self.root), *arguments)
+        return await self.git.run(*command, grant=Grant([self.root]))
+
+    async def find_commits(self, *refs: str) -> list[str]:
+        """Return the distinct commits of the refs that exist."""
+        options = ("--no-walk=unsorted", "--ignore-missing")
+        return (await self.run("rev-list", *options, *refs, "--")).split()
+
     async def is_reachable(self, commit: str, *tips: str) -> bool:
         """Whether the commit is in the history of any of the tips that exist."""
         return not await self.run(

@@ -1,21 +1,14 @@
-"""Ask the remote what became of a pushed branch, and prove whether the base has its work.
-
-This adds objects to the clone, but writes no ref and no file. So the agent can work meanwhile.
-"""
+"""Ask the remote what became of a pushed branch, and prove whether the base has its work."""
 
 import contextlib
-import re
 from typing import NamedTuple
 
-from corral.runner.projects.fetching import FETCH
 from corral.runner.projects.git import CommandError
-from corral.runner.projects.git_settings import Setting
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.pushes import Branches, Push
+from corral.runner.projects.merges.remotes import Remote
+from corral.runner.projects.merges.squashes import is_squashed
 from corral.runner.projects.pushed_branches import CLONED_REFS
-
-TRIAL_MERGES_MAX = 30
-_PUSH_REMOTE = "corral-push"  # in the arguments, a URL could show a credential
 
 
 class Fate(NamedTuple):
@@ -23,7 +16,7 @@ class Fate(NamedTuple):
 
     push: Push
     base: str  # REMOTE/BRANCH
-    base_commit: str
+    base_commit: str  # empty if the remote has no base
     is_contained: bool
     is_merged: bool
     heads: dict[str, str]  # the commit of each REMOTE/BRANCH where the branch was pushed
@@ -39,46 +32,65 @@ class FateFinder:
     def __init__(self, clone: UsedClone) -> None:
         self._clone = clone
         self._compared: object = None  # the commits that `_fate` is about
+        self._watched: dict[Remote, dict[str, str]] = {}  # those of them that a remote had
         self._fate: Fate | None = None
 
     async def find_fate(self, branches: Branches, push: Push, bases: list[str]) -> Fate | None:
-        """Return None while the branch is open, or if none of the bases exists."""
-        remote = push.name.partition("/")[0]
-        push_url = await self._find_push_url(remote)
-        heads = await self._list_heads(remote, push_url)
-        listings = {} if push_url else {remote: heads}
+        """Return None while the branch is open."""
+        target = await Remote(self._clone, push.name.partition("/")[0]).find_push_target()
+        heads = await target.list_heads()
+        listings = {target: heads}
+        watched: dict[Remote, dict[str, str]] = {}
+        if push.name in heads:
+            watched[target] = {push.name: heads[push.name]}
         tips = {}
         for base in bases:
-            remote = base.partition("/")[0]
+            remote = Remote(self._clone, base.partition("/")[0])
             if remote not in listings:
-                listings[remote] = await self._list_heads(remote)
+                listings[remote] = await remote.list_heads()
             if base in listings[remote]:
                 tips[base] = listings[remote][base]
+                watched.setdefault(remote, {})[base] = tips[base]
         compared = (push, heads.get(push.name), tips)
         if compared != self._compared:
-            self._fate = await self._compare(branches, push, tips, heads)
+            fate = await self._compare(branches, push, tips, target, heads)
+            if not tips and push.name not in heads:
+                fate = Fate(push, bases[0], "", is_contained=False, is_merged=False, heads=heads)
+            self._fate = fate
             self._compared = compared
+        self._watched = watched
         return self._fate
 
+    async def is_unchanged(self) -> bool:
+        """Whether the last result holds for the same push. This lists no other branches."""
+        for remote, heads in self._watched.items():
+            if not await remote.is_unchanged(heads):
+                return False
+        return True
+
     async def _compare(
-        self, branches: Branches, push: Push, tips: dict[str, str], heads: dict[str, str]
+        self,
+        branches: Branches,
+        push: Push,
+        tips: dict[str, str],
+        target: Remote,
+        heads: dict[str, str],
     ) -> Fate | None:
-        versions = [push.commit]
-        latest = heads.get(push.name, push.commit)
-        if latest != push.commit:  # a reviewer may have added to it
+        clone = self._clone
+        latest = heads.get(push.name)
+        if latest and latest != push.commit:  # a reviewer may have added to it
             with contextlib.suppress(CommandError):
-                await self._fetch(push.name)
-                if await self._clone.is_reachable(push.commit, latest):
-                    versions.append(latest)
+                await target.fetch(push.name, latest)
         fates = []
         for base, tip in tips.items():
             if tip != branches.remote.get(base):
-                await self._fetch(base)
-            if await self._clone.is_reachable(push.commit, tip):
+                await Remote(clone, base.partition("/")[0]).fetch(base, tip)
+            if await clone.is_reachable(push.commit, tip):
                 is_contained = True
                 is_merged = await self._had_commits(branches, push.commit, base, tip)
             else:
-                is_merged = any([await self._has_changes(tip, commit) for commit in versions])
+                deleted_from = None if latest else target
+                is_merged = await is_squashed(clone, push.commit, base, tip, deleted_from)
                 is_contained = is_merged
             fates.append(Fate(push, base, tip, is_contained, is_merged, heads))
             if is_contained:
@@ -95,65 +107,3 @@ class FateFinder:
             return True
         line = await self._clone.run("rev-list", "--first-parent", tip, "--not", f"{commit}^@")
         return commit not in line.split()
-
-    async def _has_changes(self, tip: str, commit: str) -> bool:
-        """Whether the base had all the branch's changes at some time, by a squash or a rebase."""
-        clone = self._clone
-        try:
-            fork = await clone.run("merge-base", tip, commit)
-        except CommandError:  # they share no history
-            return False
-        changes = await clone.list_changes(fork, commit)
-        wanted = {change.path: (change.new_mode, change.new_id) for change in changes}
-        if not wanted or fork == tip:
-            return False
-        span = f"{commit}..{tip}"
-        history = await clone.run("rev-list", "--first-parent", "--parents", "--reverse", span)
-        steps = "".join(f"{pair}\n" for pair in re.findall(r"(?m)^\w+ \w+", history))
-        found = {}
-        candidates = {tip: None}  # an ordered set
-        step = ""
-        for change in await clone.list_changes("--stdin", stdin=steps):
-            step = change.commit or step
-            if change.path in wanted:
-                found[change.path] = (change.new_mode, change.new_id)
-                if found == wanted:
-                    return True
-                if len(found) == len(wanted):
-                    candidates[step] = None
-        for candidate in list(candidates)[:TRIAL_MERGES_MAX]:
-            if await self._adds_nothing(candidate, commit):
-                return True
-        return False
-
-    async def _adds_nothing(self, base: str, commit: str) -> bool:
-        """Try a merge in memory. A merge driver could drop changes, so each one must fail."""
-        clone = self._clone
-        keys = await clone.list_paths("config", "--list", "--name-only")
-        drivers = [Setting(key, "false") for key in keys if re.fullmatch(r"merge\..+\.driver", key)]
-        try:
-            tree = await clone.run(
-                "merge-tree", "--write-tree", base, commit, connects=True, settings=drivers
-            )
-        except CommandError:  # a conflict, or git is older than 2.38
-            return False
-        return tree == await clone.run("rev-parse", f"{base}^{{tree}}")
-
-    async def _find_push_url(self, remote: str) -> str:
-        """Return nothing if pushes go where fetches come from."""
-        url = await self._clone.run("remote", "get-url", "--push", "--", remote)
-        return "" if url == await self._clone.run("remote", "get-url", "--", remote) else url
-
-    async def _list_heads(self, remote: str, url: str = "") -> dict[str, str]:
-        settings = [Setting(f"remote.{_PUSH_REMOTE}.url", url)] if url else []
-        address = _PUSH_REMOTE if url else remote
-        listing = await self._clone.run(
-            "ls-remote", "--heads", "--", address, connects=True, settings=settings
-        )
-        heads = re.findall(r"(?m)^(\w+)\trefs/heads/(.+)", listing)
-        return {f"{remote}/{branch}": commit for commit, branch in heads}
-
-    async def _fetch(self, name: str) -> None:
-        remote, _, branch = name.partition("/")
-        options = ("--no-prune", "--refmap=")
-        await self._clone.run(*FETCH, *options, "--", remote, f"refs/heads/{branch}", connects=True)

@@ -17,7 +17,7 @@ from corral.runner.projects.merges.clone import FileChange, UsedClone
 from corral.runner.projects.merges.fates import Fate
 from corral.runner.projects.merges.pushes import Branches
 from corral.runner.projects.other_work import find_operation
-from corral.runner.projects.pushed_branches import BRANCH_KEY, CLONED_REFS
+from corral.runner.projects.pushed_branches import BRANCH_KEY, CLONED_REFS, FETCHED_REFS
 from corral.runner.projects.repository import resolve
 from corral.runner.projects.unfinished import list_work
 from corral.runner.projects.working_tree import ABSENT
@@ -40,7 +40,8 @@ class Move(NamedTuple):
 async def update_refs(clone: UsedClone, fate: Fate) -> None:
     """Make merged commits count as finished, and those that the remote has lost as unpushed."""
     push = fate.push
-    await clone.run("update-ref", f"refs/remotes/{fate.base}", fate.base_commit)
+    if fate.base_commit:
+        await clone.run("update-ref", f"refs/remotes/{fate.base}", fate.base_commit)
     if fate.is_contained:
         await _keep_commit(clone, push.commit)
     elif fate.is_deleted and await clone.is_reachable(push.commit, "--branches"):
@@ -49,6 +50,8 @@ async def update_refs(clone: UsedClone, fate: Fate) -> None:
 
 async def find_obstacle(clone: UsedClone, branches: Branches, fate: Fate) -> str:
     """Return what in the clone forbids the move, or nothing."""
+    if not fate.base_commit:
+        return f"{format_name(fate.base)} no longer exists, and no merge can be verified"
     if not fate.is_contained:
         return f"{format_name(fate.base)} may lack some of its work"
     if not branches.current or branches.current != fate.push.local:
@@ -80,10 +83,39 @@ async def check_out(clone: UsedClone, move: Move) -> None:
         await clone.run("checkout", *options, "-B", move.branch, move.new, "--", connects=True)
 
 
+async def has_files(clone: UsedClone, commit: str, other: str) -> bool:
+    """Whether each file that differs between two commits is as the first one has it.
+
+    Git switches the branch even if it could not write or remove some files.
+    """
+    changes = await clone.list_changes(other, commit)
+    options = ("--porcelain", "--no-renames", "--untracked-files=no", "--ignore-submodules=all")
+    changed = {entry[3:] for entry in await clone.list_paths("status", *options)}
+    for change in changes:
+        if change.new_mode == ABSENT:
+            if _is_file(clone.root / change.path):
+                return False
+        elif change.path in changed and not await _has_same_bytes(clone, change):
+            return False
+    return True
+
+
+async def switch_back(clone: UsedClone, move: Move, branch: str) -> None:
+    """Return HEAD to the branch that it was on. The files stay as they are."""
+    if branch == move.branch:
+        await clone.run("update-ref", "HEAD", move.old, move.new)
+    else:
+        await clone.run("symbolic-ref", "HEAD", f"refs/heads/{branch}")
+        await clone.run("update-ref", "-d", f"refs/heads/{move.branch}", move.new)
+
+
 async def finish_move(clone: UsedClone, move: Move) -> None:
     """Prepare the new branch for `git push`, `!diff` and the clone's removal. It is idempotent."""
     await _keep_commit(clone, move.new)
     await clone.run("update-ref", "-d", f"refs/remotes/{move.pushed}")
+    with contextlib.suppress(CommandError):  # the base's own ref has what they saved
+        deletions = await clone.run("for-each-ref", "--format=delete %(refname)", FETCHED_REFS)
+        await clone.run("update-ref", "--stdin", stdin=f"{deletions}\n".lstrip())
     with contextlib.suppress(CommandError):  # it has none
         await clone.run("branch", "--unset-upstream", move.branch)
     settings = {
@@ -116,6 +148,14 @@ async def undo_move(clone: UsedClone, move: Move) -> None:
     await clone.restore_paths(move.old, edited, "--staged")
     for paths in (added, written - added):  # a file may have replaced a folder
         await clone.restore_paths(move.old, paths, "--staged", "--worktree")
+
+
+async def _has_same_bytes(clone: UsedClone, change: FileChange) -> bool:
+    """A file that was committed with the wrong line ends always looks changed."""
+    try:
+        return await clone.run("hash-object", "--no-filters", "--", change.path) == change.new_id
+    except CommandError:  # it is missing
+        return False
 
 
 async def _is_cut_short(clone: UsedClone, change: FileChange) -> bool:

@@ -37,7 +37,11 @@ _AFTER_STAY = (
     "base, and discard nothing unless the user asks you to."
 )
 _PUSHED_AGAIN = "it has pushed later commits"
-_DAMAGED = "Git failed while it moved the clone to the new base, so check `git status`."
+_NOT_WRITTEN = "git could not check out the new files"
+_DAMAGED = (
+    "Git failed while it moved the clone to the new base. Files may be old or incomplete, so check "
+    "`git status` before the next commit."
+)
 
 _log = logs.get("cowboy.runner")
 
@@ -79,6 +83,7 @@ class MergeWatch:
         self._looks: set[asyncio.Task[None]] = set()  # all but one are cancelled
         self._timer: asyncio.TimerHandle | None = None
         self._polls_left = 0
+        self._seen: list[str] | None = None  # HEAD and the push, at a look since the last request
 
     def read_branch(self) -> str:
         """Return the conversation's branch, which a move can change."""
@@ -146,6 +151,7 @@ class MergeWatch:
             self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL_S, self._start_look)
 
     def _stop_polling(self) -> None:
+        self._seen = None
         self._polls_left = 0
         if self._timer is not None:
             self._timer.cancel()
@@ -167,17 +173,35 @@ class MergeWatch:
         """Polling ends when there is nothing to wait for, or the remote fails."""
         try:
             async with asyncio.timeout(FETCH_TIMEOUT_S):
-                branches = await read_branches(self._clone)
-                bases = branches.list_bases(self._base_branch)
-                push = branches.find_push(self._clone, self.read_branch(), bases, self._state.push)
-                self._remember(self._state._replace(push=push))
-                self._report_overtaken(push)
-                self._fate = await self._finder.find_fate(branches, push, bases) if push else None
+                if not await self._is_unchanged():
+                    await self._find_fate()
         except _ERRORS as error:  # git's own words may contain a secret
             _log.info("merge_check_failed", path=str(self._clone.root), error=type(error).__name__)
             return
+        push = self._state.push
         if push and self._identify(push) not in self._state.told:
             self._schedule_poll()
+
+    async def _is_unchanged(self) -> bool:
+        """An idle poll ends here, at a cost that does not depend on the number of branches."""
+        push = self._state.push
+        if not (push and self._seen):
+            return False
+        if self._seen != await self._clone.find_commits("HEAD", f"refs/remotes/{push.name}"):
+            return False
+        return await self._finder.is_unchanged()
+
+    async def _find_fate(self) -> None:
+        self._seen = seen = []  # a request that begins or ends meanwhile discards this list
+        branches = await read_branches(self._clone)
+        bases = branches.list_bases(self._base_branch)
+        push = branches.find_push(self._clone, self.read_branch(), bases, self._state.push)
+        self._remember(self._state._replace(push=push))
+        self._report_overtaken(push)
+        self._fate = await self._finder.find_fate(branches, push, bases) if push else None
+        if push:
+            commits = (branches.local.get(branches.current), branches.remote.get(push.name))
+            seen += dict.fromkeys(filter(None, commits))
 
     # ------------------------------------------------------------ moving the clone
 
@@ -206,16 +230,17 @@ class MergeWatch:
             base=fate.base,
             event=_describe_fate(fate),
         )
-        self._store(self._state._replace(move=move))
+        self._store(self._state._replace(move=move, push=fate.push))
         crashpoint(crashpoints.MOVING)
         try:
             await moves.check_out(clone, move)
         except (CommandError, OSError):
             await clone.remove_locks()
-            self._report_stay(fate, "git could not check out the new files")
         crashpoint(crashpoints.CHECKED_OUT)
         await self._settle_move()
         crashpoint(crashpoints.MOVED)
+        if self._fate:
+            self._report_stay(fate, _NOT_WRITTEN)
 
     def _is_continuation(self, request: PrepareRequest) -> bool:
         """Whether the request is a retry of any kind, or the answer to a question."""
@@ -225,23 +250,38 @@ class MergeWatch:
         return bool(chat.retry or chat.start_by_ms or request.resumed or request.approval)
 
     async def _settle_move(self) -> None:
-        """Complete the recorded move if git has switched the branch, and otherwise undo it."""
+        """Complete the recorded move if git has made all of it, and otherwise undo it."""
         state = self._state._replace(move=None, may_hold_locks=False)
         if move := self._state.move:
             try:
-                branches = await read_branches(self._clone)
-                head = branches.local.get(branches.current)
-                if branches.current == move.branch and head == move.new:
+                if await self._verify_move(move):
                     await moves.finish_move(self._clone, move)
                     holding = self._lineage.read_holding(self._project)
                     self._lineage.write_holding(self._project, holding._replace(branch=move.branch))
                     state = _add_news(state._replace(push=None), _describe_move(move), _AFTER_MOVE)
                     self._fate = None
-                elif head == move.old:
-                    await moves.undo_move(self._clone, move)
             except _ERRORS:
                 state = _add_news(state, f"{move.event} {_DAMAGED}", _AFTER_STAY)
+                if state.push:  # no milder news may replace this
+                    state = _add_told(state, self._identify(state.push))
         self._remember(state)
+
+    async def _verify_move(self, move: Move) -> bool:
+        """Undo a move that is incomplete. Raises `RepositoryError` if that leaves other files."""
+        clone = self._clone
+        branches = await read_branches(clone)
+        head = branches.local.get(branches.current)
+        if branches.current == move.branch and head == move.new:
+            if await moves.has_files(clone, move.new, move.old):
+                return True
+            push = self._state.push
+            await moves.switch_back(clone, move, push.local if push else move.branch)
+        elif head != move.old:
+            return False
+        await moves.undo_move(clone, move)
+        if not await moves.has_files(clone, move.old, move.new):
+            raise RepositoryError("The move was not undone.")
+        return False
 
     # ------------------------------------------------------------ the record
 
@@ -249,8 +289,7 @@ class MergeWatch:
         key = self._identify(fate.push)
         if key not in self._state.told:
             news = f"{_describe_fate(fate)} The clone keeps its base, because {reason}."
-            state = self._state._replace(told=(*self._state.told, key)[-TOLD_MAX:])
-            self._remember(_add_news(state, news, _AFTER_STAY))
+            self._remember(_add_news(_add_told(self._state, key), news, _AFTER_STAY))
 
     def _report_overtaken(self, push: Push | None) -> None:
         """A later push to the same branch hides its merge from all further looks."""
@@ -290,13 +329,16 @@ def _add_news(state: _State, news: str, advice: str) -> _State:
     return state._replace(for_chat=news, for_model=f"Note from the chat system: {news} {advice}")
 
 
+def _add_told(state: _State, key: str) -> _State:
+    return state._replace(told=(*state.told, key)[-TOLD_MAX:])
+
+
 def _describe_fate(fate: Fate) -> str:
-    events = []
-    if fate.is_merged:
-        events.append(f"merged into {format_name(fate.base)}")
-    if fate.is_deleted:
-        events.append("deleted")
-    return f"The pushed branch {format_name(fate.push.name)} was {' and '.join(events)}."
+    branch = f"The pushed branch {format_name(fate.push.name)}"
+    if not fate.is_merged:  # it may have been, with changes
+        return f"{branch} is gone from the remote."
+    deleted = " and deleted" if fate.is_deleted else ""
+    return f"{branch} was merged into {format_name(fate.base)}{deleted}."
 
 
 def _describe_move(move: Move) -> str:
