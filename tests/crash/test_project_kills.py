@@ -82,7 +82,7 @@ async def test_the_runner_dies_while_a_clone_moves_to_its_new_base(tmp_path, poi
         assert (await chat.say("/clear hello")).outcome == "interrupted"
         reply = (await chat.say(f"{INSPECT}; git push -q && echo pushed")).content
         assert reply.count(b"The clone now continues from") == 1
-        assert reply.endswith(b"later\n1\npushed")
+        assert b"later\n1\npushed" in reply
         assert b"merged" not in (await chat.say("hello")).content
         assert list(house.kills()) == [point]
         await assert_one_reply_each(house)

@@ -228,6 +228,7 @@ class Workplace:
         description = self.channel.read_record(records.CLONE_DESCRIPTION).get(self.location.project)
         if description and self._described_in is not transcript:
             transcript.add_remark(f"({description})")
+            transcript.endnotes.append(f"({description})")
             self._described_in = transcript
         if note:
             transcript.note(note)
@@ -266,6 +267,7 @@ class Workplace:
         has_work = request.order.text or request.files
         if has_work and (news := await self._merges.begin_request(request, is_warm=is_warm)):
             transcript.note(news)
+            transcript.endnotes.append(f"({news})")
         branch = self._merges.read_branch()
         self.location = self.location._replace(branch=branch)
         self._holding = self._holding._replace(branch=branch)

@@ -83,7 +83,10 @@ class Checkouts:
         self._unconfirmed: set[Path] = set()  # at the last attempt to remove them
 
     async def provide(self, request: CloneRequest, entry: Path | None = None) -> str:
-        """Clone unless the checkout exists, and describe a new one. Raises `AgentError`."""
+        """Clone unless the checkout exists, and return any notes on a new one.
+
+        Raises `AgentError`.
+        """
         if self.mark_used(request.checkout):
             return ""
         async with self._lock:

@@ -22,6 +22,7 @@ from corral.runner.projects.pushed_branches import (
     read_pushed_branch,
 )
 from corral.runner.projects.repository import (
+    IGNORED,
     Repository,
     is_detached,
     list_uncommitted,
@@ -32,6 +33,7 @@ from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.replies.choices import escape, format_name
 
 NAMES_MAX = 5
+_USUAL_BASE = re.compile(r"(origin/)?(main|master)")
 _LFS = (
     Setting("filter.lfs.clean", "git-lfs clean -- %f"),
     Setting("filter.lfs.smudge", "git-lfs smudge -- %f"),
@@ -62,7 +64,7 @@ class SourceError(CommandError):
 async def create_clone(git: Git, request: CloneRequest, directory: Path) -> str:
     """Clone into a new directory, which the caller renames to `request.checkout`.
 
-    Return a description for the chat. Raises `CommandError` and `OSError`.
+    Return what the chat must know, which is usually nothing. Raises `CommandError` and `OSError`.
     """
     source = await read_repository(git, request.project["path"], directory.parent)
     try:
@@ -280,8 +282,10 @@ class _Builder:
                 reason = "the project's current branch has no commits, and it has no `base_branch`"
             self._tell_both(f"The clone starts empty: {reason}.")
             return
-        self._sentences.append(f"The clone starts from {escape(start.name)} at {start.commit[:7]}.")
-        await self._describe_unpushed()
+        unpushed = await self._describe_unpushed()
+        if unpushed or start.warning or not _USUAL_BASE.fullmatch(start.name):
+            origin = f"The clone starts from {escape(start.name)} at {start.commit[:7]}."
+            self._sentences.append(f"{origin} {unpushed}".rstrip())
         if start.warning:
             self._tell_both(start.warning)
 
@@ -318,25 +322,23 @@ class _Builder:
         commit = ref.commit if ref else f"{CLONED_REFS}/HEAD"
         return await self._ignored.find_committed_words(self._clone, commit)
 
-    async def _describe_unpushed(self) -> None:
+    async def _describe_unpushed(self) -> str:
         unpushed = ("HEAD", "--not", "--remotes", "--")
         count = int(await self._run("rev-list", "--count", *unpushed))
         if not count:
-            return
+            return ""
         newest = await self._run("rev-list", "--oneline", f"-{NAMES_MAX}", *unpushed)
         noun = "unpushed commit" if count == 1 else "unpushed commits"
         knows_remotes = any(name.startswith("refs/remotes/") for name in self._source.refs)
         if self._source.is_shallow or not knows_remotes:
             noun = f"possibly {noun}"
         names = _format_names(newest.split("\n"), count)
-        self._sentences.append(
-            f"That includes {count} {noun}, which a push would publish: {names}."
-        )
+        return f"That includes {count} {noun}, which a push would publish: {names}."
 
     def _describe_ignored(self) -> None:
         copied = [name for name in self._ignored.copied if (self._directory / name).exists()]
         if copied:
-            self._tell_both(f"Copied ignored files: {_format_names(copied, len(copied))}.")
+            self._for_model.append(f"Copied ignored files: {_format_names(copied, len(copied))}.")
             self._for_model.append("Keep them and their content out of commits and replies.")
         if refused := self._ignored.refused:
             more = f" and {len(refused) - NAMES_MAX} more" if len(refused) > NAMES_MAX else ""
@@ -352,8 +354,13 @@ class _Builder:
         paths["submodules"] = re.findall(r"(?m)^\s*path\s*=\s*(.+)", self._read(".gitmodules"))
         for kind, candidates in paths.items():
             names = [name for name in candidates if not self._is_copied(name)]
-            if names:
-                absent.append(f"{kind} ({_format_names(names, len(names))})")
+            if not names:
+                continue
+            part = f"{kind} ({_format_names(names, len(names))})"
+            if kind == IGNORED:  # people expect that, but a model may look for them
+                self._for_model.append(f"The clone lacks {part}.")
+            else:
+                absent.append(part)
         if self._source.is_shallow:
             absent.append("older history (the original is shallow)")
         has_lfs = self._source.has_lfs_files or self._source.get("filter.lfs.smudge")
@@ -378,7 +385,9 @@ class _Builder:
     async def _describe_lost(self) -> None:
         listing = await self._git.run_in(self._directory, *git_settings.LIST_SETTINGS)
         seen_by_agent = git_settings.parse_settings(listing)
-        lost_settings = git_settings.describe_lost(self._source.settings, seen_by_agent)
+        lost_settings = git_settings.describe_lost(
+            self._source.settings, seen_by_agent, has_token=self._request.forge is not None
+        )
         lost = self._safeguards.lost + lost_settings
         if lost:
             self._tell_both(f"Not carried over: {'; '.join(lost)}.")

@@ -20,12 +20,14 @@ _COPIED = re.compile(
 )
 _SIGNING = ("commit.gpgsign", "tag.gpgsign")
 _REMOTE = re.compile(r"remote\.(.+)\.(url|pushurl|promisor|partialclonefilter)")
-# These describe the source's own storage, or only matter at a terminal.
-_UNREMARKABLE = re.compile(
-    r"(advice|alias|branch|color|column|delta|diff|difftool|extensions|fetch|gc|gui|help|include"
-    r"|includeif|index|init|interactive|lfs|log|maintenance|mergetool|pack|pager|receive|safe"
-    r"|status|submodule|uploadpack|filter\.lfs)\..*"
-    r"|core\.(?!sshcommand|askpass|gitproxy|attributesfile).*|remote\..+\.(?!push$|proxy$)[^.]+"
+# Without these, a commit or a push has another result.
+_OF_COMMITS = re.compile(
+    r"(commit|tag|push)\.gpgsign|(filter(?!\.lfs\.)|hook)\..+\..+|merge\..+\.driver"
+    r"|core\.attributesfile|push\.pushoption|remote\..+\.push"
+)
+_OF_LOGINS = re.compile(
+    r"(credential|url)\..+|http\.(.+\.)?(extraheader|cookiefile|ssl\w+|proxy\w*)"
+    r"|core\.(sshcommand|askpass|gitproxy)|remote\..+\.proxy"
 )
 # Over HTTP, a token can also take the place of the user's name.
 _CREDENTIALS = re.compile(r"(https?://)[^/]*@|(://[^/:@]*):[^/]*(?=@)", re.IGNORECASE)
@@ -104,16 +106,23 @@ def list_remotes(settings: Iterable[Setting], source: Path) -> dict[str, list[tu
     return {remote: entries for remote, entries in remotes.items() if "url" in dict(entries)}
 
 
-def describe_lost(source: Sequence[Setting], clone: Sequence[Setting]) -> list[str]:
-    """Name what applies only in the source. Values and subsections may be secret."""
+def describe_lost(
+    source: Sequence[Setting], clone: Sequence[Setting], *, has_token: bool
+) -> list[str]:
+    """Name what matters and applies only in the source. Values and subsections may be secret.
+
+    A project's token replaces every login.
+    """
     kept = {setting.key: setting.value for setting in clone}
     lost = []
-    if any(_REMOTE.fullmatch(setting.key) and _has_credentials(setting) for setting in source):
+    has_login = any(_REMOTE.fullmatch(one.key) and _has_credentials(one) for one in source)
+    if has_login and not has_token:
         lost.append("the credentials in a remote's URL")
     names = set()
     effective = {setting.key: setting.value for setting in source}
     for key, value in effective.items():
-        if kept.get(key) != value and not _UNREMARKABLE.fullmatch(key):
+        matters = _OF_COMMITS.fullmatch(key) or (_OF_LOGINS.fullmatch(key) and not has_token)
+        if matters and kept.get(key) != value:
             names.add("`" + re.sub(r"\..*\.", ".*.", key) + "`")
     if names:
         lost.append(f"git's {', '.join(sorted(names))}")

@@ -158,10 +158,11 @@ class Projects:
             project, location.directory, location.branch, was_here, forge, channel.session
         )
         entry = self._locate_entry(channel, location.project, location.first_session)
+        is_new = not os.path.lexists(location.directory)  # noqa: ASYNC240  no threads
         description = await self._checkouts.provide(request, entry)
         if entry != location.directory and not _has_short_clone(channel, location.project):
             channel.write_record(records.SHORT_CLONE, {"name": location.project}, flush=True)
-        if description:
+        if is_new:
             channel.create()
             channel.write_record(
                 records.CLONE_DESCRIPTION, {location.project: description}, flush=False

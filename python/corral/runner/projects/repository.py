@@ -19,6 +19,8 @@ from corral.runner.projects.git_settings import (
 )
 from corral.runner.storage.directories import write_durably
 
+IGNORED = "ignored files"
+
 
 class Ref(NamedTuple):
     commit: str
@@ -112,7 +114,7 @@ async def list_uncommitted(git: Git, source: Repository) -> dict[str, list[str]]
     output = await git.run(*command, variables=variables)
     paths: dict[str, list[str]] = {}
     for entry in output.split("\0")[1:-1]:  # the first names the branch, and the last is empty
-        kind = {"??": "untracked files", "!!": "ignored files"}.get(entry[:2], "uncommitted edits")
+        kind = {"??": "untracked files", "!!": IGNORED}.get(entry[:2], "uncommitted edits")
         paths.setdefault(kind, []).append(entry[3:])
     return paths
 

@@ -76,7 +76,8 @@ async def run_checks(setup: Setup, show: Callable[[bytes], None]) -> Report:
     report = Report([], [])
     try:
         async with open_stage(setup, show) as stage:
-            report.results.append(Result("clone", True, [Need(stage.description)]))
+            needs = [Need(stage.description)] if stage.description else []
+            report.results.append(Result("clone", True, needs))
             for check in CHECKS:
                 if result := await check(stage):
                     refused = stage.take_refusals()

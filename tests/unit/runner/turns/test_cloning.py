@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -62,9 +63,11 @@ class Shop:
         await self.runner.start(projects=projects, default_project="shop", checkouts_max=1)
 
     async def enter(self, **fields):
-        remarks, _, directory = (await self.runner.say("show cwd", **fields)).rpartition("\n")
+        """Return the runner's notes."""
+        reply = await self.runner.say("show cwd", **fields)
+        (directory,) = re.findall(r"(?m)^/.*", reply)
         self.clone = Path(directory)
-        return remarks.strip()
+        return reply.replace(directory, "").strip()
 
     async def open(self, script, **project):
         await self.start(script, **project)
@@ -189,7 +192,6 @@ async def test_only_the_first_reply_names_what_is_absent_or_lost(shop):
     for part in (
         "from main",
         "uncommitted edits (file)",
-        "ignored files (.env)",
         "submodules (lib)",
     ):
         assert part in absent
@@ -197,6 +199,17 @@ async def test_only_the_first_reply_names_what_is_absent_or_lost(shop):
         assert part in lost
     assert not (shop.home / "ran").exists()
     assert await shop.enter() == ""
+
+
+@pytest.mark.suite("quick")
+async def test_only_notes_that_matter_follow_the_answer(shop):
+    await shop.start(f"""{PLAIN}; echo .venv | tee .venv >.git/info/exclude
+        git config rerere.enabled true""")
+    assert await shop.runner.say("sh echo Done.") == "Done."
+    shop.run("echo six >shop/file")
+    reply = await shop.runner.say("sh echo Done.", session="second")
+    assert reply == "Done.\n\n(Not in the clone: uncommitted edits (file).)"
+    assert "lacks ignored files (.venv)" in await shop.runner.say("show prompt", session="third")
 
 
 async def test_the_description_outlasts_an_agent_that_cannot_start(shop):

@@ -58,7 +58,7 @@ async def restart(shop, **settings):
 
 
 async def return_later(shop, **fields):
-    """Return the notes for the chat, and then the prompt that a new process got."""
+    """Return the prompt that a new process got, and the notes for the chat."""
     await restart(shop)
     return await shop.runner.say("show prompt", **fields)
 
@@ -286,7 +286,7 @@ async def test_a_warm_turn_uses_the_last_poll_and_waits_for_no_remote(shop, monk
     shop.run(f"{OVER_SSH}; hook ~/bin/ssh 'tail -f /dev/null'")
     reply = await shop.runner.say("show sessionId")
     assert MOVED in reply
-    assert reply.endswith(session)
+    assert reply.startswith(session)
     assert_on_base(shop)
 
 

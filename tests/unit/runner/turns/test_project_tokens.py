@@ -58,11 +58,12 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
     }
     await runner.start(**settings)
     newest = shop.run(f"cd shop; {COMMIT} New; git push -q {mock.bare}; git rev-parse HEAD")
-    shop.run("git -C shop reset -q --hard HEAD~")
+    shop.run("git -C shop reset -q --hard HEAD~; git -C shop config credential.helper store")
     told = await runner.say("show prompt")
     await shop.enter()
     branch = shop.run("git branch --show-current")
-    assert f"starts from origin/main at {newest[:7]}" in told
+    assert shop.run("git rev-parse HEAD") == newest
+    assert "credential.helper" not in told
     assert f"You can push only the branch {branch}," in told
     assert read_manifest(shop.clone).base == "main"
 

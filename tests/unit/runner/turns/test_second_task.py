@@ -61,7 +61,7 @@ async def test_the_fetch_stores_no_credential_and_leaves_the_source_alone(shop, 
         git config credential.helper '!touch ~/ran'; echo six >file
         echo 'file filter=a=b' >.git/info/attributes; git config filter.a=b.clean 'touch ~/ran'""")
     before = shop.run(SNAPSHOT)
-    assert "starts from origin/main" in await shop.enter()
+    assert "could not be fetched" not in await shop.enter()
     assert shop.run("cat file; git diff main; ! grep -r hunter2 ~/channels") == "merged"
     assert shop.run(SNAPSHOT) == before
     assert not (shop.home / "ran").exists()
@@ -165,7 +165,7 @@ async def test_named_ignored_files_are_copied_and_stay_out_of_commits_and_replie
         {MERGE}; echo '*' >.gitignore; touch other out/key; echo x >docs/a.db; ln -s file link
         printf 'HOST=localhost\\nexport TOKEN="open sesame" # test\\n' >.env"""
     remarks = await shop.open(script, copy_ignored=[".env", "**/*.db", "link", "out", "file"])
-    for part in ("files: .env, docs/a.db.", "link (a link", "out/key (the clone", "file (no such"):
+    for part in ("link (a link", "out/key (the clone", "file (no such"):
         assert part in remarks
     status = shop.run("git add -A; git status --porcelain --ignored; ls ~/outside")
     assert status == "!! .env\n!! docs/a.db"
@@ -195,8 +195,7 @@ async def test_an_agent_cannot_declassify_a_word_by_pushing_it(shop):
     await shop.enter(**FIRST)
     shop.run(f"echo sunshine >file; {COMMIT} Leak -a; git push -q origin HEAD:main")
     reply = await shop.runner.say("sh cat file", **SECOND)
-    assert "The clone starts from origin/main" in reply
-    assert reply.endswith("[redacted]")
+    assert reply == "[redacted]"
 
 
 async def test_ignored_files_past_a_limit_are_named(shop):

@@ -96,6 +96,7 @@ class Transcript:
         self._carried: list[str] = []
         self.settings_reply = ""  # to the request's leading commands
         self._added: list[str] = []  # the runner's own paragraphs
+        self.endnotes: list[str] = []  # those of them that a reply has after the agent's answer
         self._rules = rules
         self._secrets = secrets or Secrets({})
         self._workspace = workspace
@@ -331,6 +332,16 @@ class Transcript:
         if self.files or has_remarks or not is_silent:
             for notice in self.notices:
                 self.add_paragraph(notice)
+        if self.has_answer:
+            for note in self.endnotes:
+                self._move_to_end(note)
+
+    def _move_to_end(self, paragraph: str) -> None:
+        size = len(self.text)
+        self.remove_paragraph(paragraph)
+        if len(self.text) < size:
+            self._new_paragraph = True
+            self._add_text(paragraph)
 
     def build_explanation(self) -> tuple[str, list[Attachment]]:
         """Return the whole reply, in a size that leaves room for a question after it."""
