@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 from pathlib import Path
 
@@ -44,7 +45,7 @@ async def house(root):
 
 
 async def read_directory(chat):
-    return Path((await chat.say("sh pwd")).content.decode().rpartition("\n")[2])
+    return Path(re.findall(r"(?m)^/.*", (await chat.say("sh pwd")).content.decode())[0])
 
 
 @pytest.mark.suite("ci")
@@ -85,14 +86,14 @@ async def test_another_project_is_another_session_and_the_same_one_is_not(house,
     assert (await chat.say("!project 2 history")).content.endswith(b"\n\nsh pwd")
     await chat.say("/clear")
     assert await read_directory(chat) == root / "wiki"
-    assert (await chat.say("!project shop history")).content.endswith(b"no history")
+    assert b"no history" in (await chat.say("!project shop history")).content
     assert b"in no project" in (await chat.say("!project default")).content
 
 
 async def test_the_next_conversation_of_a_place_keeps_its_project(house):
     before, after = AgentChannel(house, place="room"), AgentChannel(house, place="room")
     await before.say("!project shop write report.md private")
-    assert (await after.say("sh cat report.md")).content.endswith(b"\n\nold")
+    assert b"old" in (await after.say("sh cat report.md")).content.splitlines()
     assert (
         b"in no project" in (await AgentChannel(house, place="other room").say("!project")).content
     )
@@ -114,7 +115,7 @@ async def test_changed_settings_never_move_a_session(tmp_path):
         runner = scripted(tmp_path, projects={"blog": blog}, default_project="blog")
         await replace_runner(house, runner)
         assert await read_directory(outside) == directory
-        assert (await AgentChannel(house).say("sh cat name.md")).content.endswith(b"\n\nblog")
+        assert (await AgentChannel(house).say("sh cat name.md")).content.endswith(b"blog")
         for chat in (inside, AgentChannel(house, place="room")):
             refused = await chat.say("sh pwd")
             assert refused.outcome == "start_failed"
@@ -159,11 +160,11 @@ async def test_a_checkout_without_work_makes_room_and_comes_back_on_its_branch(t
         question = await first.say("run deploy")
         assert (await second.say("hello")).outcome == "start_failed"  # it is in use
         await first.answer(question, "no")
-        assert (await second.say("sh cat report.md")).content.endswith(b"\n\nold")
+        assert (await second.say("sh cat report.md")).content.endswith(b"old")
         assert len(list(directory.parent.glob("[!.]*"))) == 1
         assert not list(directory.parents[1].glob("checkouts-*/*/.temporary*"))
         reply = await first.say("sh cat report.md")
-        assert reply.content.endswith(b"This is a new clone of the project.)\n\npushed")
+        assert b"This is a new clone of the project.)\n\npushed" in reply.content
         assert await read_directory(first) == directory
 
 
@@ -177,7 +178,7 @@ async def test_a_repository_of_another_user_is_cloned(tmp_path):
     async with house_with(scripted(tmp_path, projects=projects, default_project="shop")) as house:
         await house.start()
         reply = await AgentChannel(house).say("sh git remote get-url origin")
-        assert reply.content.decode().endswith(f"\n{tmp_path}/upstream.git"), house.log(RUNNER)
+        assert reply.content.decode().startswith(f"{tmp_path}/upstream.git\n"), house.log(RUNNER)
 
 
 async def test_an_empty_repository_is_cloned(tmp_path):

@@ -200,7 +200,9 @@ class _Builder:
             f"+refs/{kind}/*:{CLONED_REFS}/{kind}/*" for kind in ("heads", "tags", "remotes")
         ]
         refspecs += [f"+{old}/*:refs/remotes/{name}/*" for name, old in self._prefixes.items()]
-        await self._run(*FETCH, source.given_path, *refspecs)
+        # A file and a reflog for each of thousands of branches would slow every later look.
+        await self._run("-c", "core.logAllRefUpdates=false", *FETCH, source.given_path, *refspecs)
+        await self._run("pack-refs", "--all")
         parent = self._request.branch.partition("/")[0]
         if f"refs/heads/{parent}" in source.refs:  # git cannot have both `a` and `a/b`
             await self._run("update-ref", "-d", f"refs/heads/{parent}")

@@ -19,7 +19,7 @@ from corral.runner.projects.cloning import CloneRequest
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.lineage import name_branch
 from corral.runner.projects.projects import Location
-from corral.runner.projects.repository import list_uncommitted, read_repository
+from corral.runner.projects.repository import IGNORED, list_uncommitted, read_repository
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.rehearsal.shell import COMMAND, Shell
@@ -76,9 +76,7 @@ class Stage:
             paths = await list_uncommitted(self.git, source)
         except CommandError:  # the description says so
             return []
-        return [
-            name for name in paths.get("ignored files", ()) if not os.access(clone / name, os.F_OK)
-        ]
+        return [name for name in paths.get(IGNORED, ()) if not os.access(clone / name, os.F_OK)]
 
 
 @contextlib.asynccontextmanager

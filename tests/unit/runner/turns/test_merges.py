@@ -525,6 +525,14 @@ async def test_an_abandoned_clone_is_removed_only_if_the_remote_has_its_work(
     assert shop.clone.exists() != is_removed
 
 
+async def test_the_originals_earlier_copy_of_a_continued_branch_is_no_proof(shop):
+    await push_work(shop, work=f"{WORK}; {PUSH}; git -C ~/shop fetch -q")
+    await shop.enter(session="second")
+    assert "continues the pushed branch" in await shop.enter()
+    shop.run(f"branch=$(git branch --show-current); {DELETE}; git -C ~/shop fetch -qp")
+    assert "did not confirm" in (await shop.runner.run("hello", session="second")).detail
+
+
 @pytest.mark.parametrize("end", ["true", "git -C ~/seed branch -D fix"])
 async def test_a_submodules_pushed_work_needs_a_copy_too(shop, end):
     await shop.open(f"{PLAIN}; git submodule -q add ~/seed lib; {COMMIT} Lib; {PUSH}")

@@ -15,7 +15,12 @@ from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.pushes import Branches, read_branches
 from corral.runner.projects.merges.remotes import Remote
 from corral.runner.projects.merges.squashes import is_squashed
-from corral.runner.projects.pushed_branches import CLONED_REFS, FETCHED_REFS
+from corral.runner.projects.pushed_branches import (
+    BRANCH_KEY,
+    CLONED_REFS,
+    FETCHED_REFS,
+    read_pushed_branch,
+)
 from corral.runner.projects.unfinished import list_submodules
 
 HOLDERS_MAX = 10  # of the remote branches that had a commit
@@ -42,9 +47,13 @@ async def _list_own_tips(clone: UsedClone, branches: Branches) -> list[str]:
     """Return the newest commits that the original lacked, and that are not known to be merged."""
     pushed = {f"refs/remotes/{entry.ref}" for entry in branches.reflog if entry.is_push}
     local = ("--exclude=refs/remotes/*", "--exclude=refs/corral/*", "--all")
-    listing = await clone.run(
-        "rev-list", "--parents", *local, *pushed, "--not", f"--glob={CLONED_REFS}", "--"
-    )
+    # The original may have had the conversation's branch from an earlier clone, and lost it since.
+    own = await clone.run("config", "--default=", "--get", BRANCH_KEY)
+    names = [own]
+    if continued := read_pushed_branch(clone.root, own):
+        names.append(continued[0].partition("/")[2])
+    cloned = [*(f"--exclude={CLONED_REFS}/*/{name}" for name in names), f"--glob={CLONED_REFS}"]
+    listing = await clone.run("rev-list", "--parents", *local, *pushed, "--not", *cloned, "--")
     rows = [line.split() for line in listing.splitlines()]
     parents = {parent for row in rows for parent in row[1:]}
     return [row[0] for row in rows if row[0] not in parents]
