@@ -23,7 +23,7 @@ from corral.runner.sandbox.confinement import HomesPlan, Sandbox, SandboxPlan
 from corral.runner.storage.directories import Channel
 from tests.harness.agents.lab import write, write_script
 from tests.unit.runner.runner_host import WAIT_S, prepare_request
-from tests.unit.runner.turns.test_clones import run_script
+from tests.unit.runner.turns.test_clones import COMMIT, run_script
 
 SHELL = {"kind": "exec", "command": ["sh"]}
 
@@ -191,6 +191,17 @@ async def test_git_in_a_clone_has_nobodys_home(runner, sandbox, tmp_path):
     await runner.wait_for(Clones)
     assert "No such file" in (clone / "seen").read_text()
     assert "Read-only" in (clone / "seen").read_text()
+
+
+@pytest.mark.suite("full")
+async def test_a_removal_asks_the_remote_from_the_clones_own_home(runner, sandbox, tmp_path):
+    run_script(f"git init -q shop; cd shop; {COMMIT}", tmp_path)
+    write_script(tmp_path / "bin/sync", "true")
+    projects = {"shop": {"path": str(tmp_path / "shop")}}
+    await runner.start(projects=projects, default_project="shop", checkouts_max=1)
+    push = "git init -q --bare ~/own; git remote set-url origin ~/own; git push -q origin HEAD"
+    await runner.say(f"sh {COMMIT}; {push}", **message("bob"))
+    assert await runner.say("sh echo cloned", **message("ada")) == "cloned"
 
 
 async def test_a_transcriber_has_its_speakers_home(runner, sandbox, tmp_path):

@@ -80,5 +80,10 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
     await runner.say(work)
     assert mock.read_branch(f"{branch}-2") == shop.run("git rev-parse HEAD")
 
+    await runner.start(checkouts_max=1, **settings)
+    await runner.say("hello", session="second")
+    assert not shop.clone.exists()
+    assert "continues the pushed branch" in await shop.enter()
+
     write(shop.home / "secrets", "SHOP_TOKEN=another-token")  # while the agent is warm
     assert "expired or is invalid" in await runner.say("sh git fetch 2>&1 || :")
