@@ -1,6 +1,7 @@
 """After its pushed branch was merged or deleted, a conversation goes on from the new base."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -316,6 +317,7 @@ def held(monkeypatch):
         return fate
 
     monkeypatch.setattr(watch.FateFinder, "find_fate", hold)
+    monkeypatch.setattr(watch.FateFinder, "is_unchanged", AsyncMock(return_value=False))
     return looks
 
 

@@ -31,7 +31,8 @@ THIRD = conversation("third", "first")
 
 async def read(runner, text, who):
     """Return the agent's reply without the runner's notes."""
-    return (await runner.say(text, **who)).rpartition("\n\n")[2]
+    paragraphs = (await runner.say(text, **who)).split("\n\n")
+    return [one for one in paragraphs if not one.startswith("(")][-1]
 
 
 async def list_clones(runner):
