@@ -1,4 +1,4 @@
-"""A few fixed nights break none of a task's rules, and each finds a bug that is planted for it."""
+"""The fixed nights exercise each of a task's rules, and find a bug that is planted against it."""
 
 import os
 import shutil
@@ -8,8 +8,10 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.harness.night import chaos
-from tests.harness.night.plans import Moment, Plan, Scene, draw_plan
+from tests.harness.night import chaos, checker
+from tests.harness.night.fixed import NIGHTS
+from tests.harness.night.stack import JOBS_MAX, open_stack
+from tests.harness.night.trial import play_nights
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.timeout(600)
@@ -25,33 +27,34 @@ class Mutation(NamedTuple):
 
 
 MUTATIONS = (
+    Mutation(1, 1, "TASK_STOPPED: Action.STOP_TASK", "TASK_STOPPED: Action.LIST"),
+    Mutation(2, 5, "job.origin = 'message' AND job.seq > older.seq", "false"),
     Mutation(
-        1, 142, "NoticeKind.TASK_STOPPED: Action.STOP_TASK", "NoticeKind.TASK_STOPPED: Action.LIST"
+        3, 11, "retry_notes.store_notes(", "channel.clear_session(); retry_notes.store_notes("
     ),
-    Mutation(2, 214, "job.origin = 'message' AND job.seq > older.seq", "false"),
-    Mutation(
-        3, 190, "retry_notes.store_notes(", "channel.clear_session(); retry_notes.store_notes("
-    ),
-    Mutation(4, 71, "if item.has_outlived_turn and was_work", "if False and was_work"),
-    Mutation(5, 233, "may_retry = self._plan.auto_continue", "may_retry = False"),
-    Mutation(6, 464, "The model is unavailable", "Usage limit reached"),
-)
-SERVER_OUTLIVES_STOP = Plan(
-    seed=0,
-    manner="claude",
-    steps=("main_edit", "main_push"),
-    scenes=(Scene(Moment.BETWEEN, ("limit",), "main_push"), Scene(Moment.WAIT, ("!stop",))),
-    has_server=True,
+    Mutation(4, 9, "if item.has_outlived_turn and was_work", "if False and was_work"),
+    Mutation(5, 12, "may_retry = self._plan.auto_continue", "may_retry = False"),
+    Mutation(5, 5, "return reset + AFTER_RESET", "return now + AFTER_RESET"),
+    Mutation(6, 15, "The model is unavailable", "Usage limit reached"),
 )
 
 
 @pytest.mark.suite("ci")
-async def test_fixed_nights_break_no_rule():
-    drawn = [draw_plan(mutation.seed) for mutation in MUTATIONS]
-    assert await chaos.run_plans([*drawn, SERVER_OUTLIVES_STOP], chaos.parse_options([])) == 0
+async def test_fixed_nights_exercise_each_rule_and_show_only_their_known_failures():
+    assert {fixed.rule for fixed in NIGHTS.values()} == set(range(1, len(checker.RULES) + 1))
+    assert set(checker.KNOWN_FAILURES) <= {fixed.known_failure for fixed in NIGHTS.values()}
+    problems = []
+    async with open_stack("stub", JOBS_MAX) as stack:
+        async for night in play_nights(stack, [fixed.plan for fixed in NIGHTS.values()]):
+            fixed = NIGHTS[night.plan.seed]
+            found = "; ".join(text for _, text in checker.list_violations(night.evidence))
+            if found != fixed.known_failure or not fixed.follows_story(night.evidence):
+                expected = f"expected: {fixed.story}; {fixed.known_failure or 'no violation'}"
+                problems.append(f"{chaos.describe_night(night, 'stub')}\n  {expected}")
+    assert not problems, "\n".join(problems)
 
 
-@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: f"rule-{mutation.rule}")
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda one: f"rule-{one.rule}-{one.seed}")
 def test_a_planted_bug_breaks_its_rule(mutation, tmp_path):
     source = shutil.copytree(ROOT / "python", tmp_path / "python")
     (tmp_path / "tests").symlink_to(ROOT / "tests")

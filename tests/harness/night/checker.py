@@ -5,13 +5,22 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 
 from tests.harness.night.evidence import Evidence, Fact
-from tests.harness.night.plans import BACKGROUND, KILLS, REPORT, SERVER, TESTS
+from tests.harness.night.plans import BACKGROUND, EARLIER_TIMER, KILLS, REPORT, SERVER, TESTS
 
 STOPPED = r"^Cancell?ed\b(?!\. The agent may)|because it was stopped"
 WAITS = r"I will (continue|keep trying)"
 GIVES_UP = r"I will not continue|!retry"
 OVERTAKEN = "a later request has followed"
 STEP = r"step ([a-z]+_[a-z]+)"
+CAUTION_S = 30  # the wait after a kill, or after a limit's reset
+BACKOFF_S = (120, 600, 1_800, 3_600)
+ROUNDING_S = 60  # an agent may give a reset only to the minute
+
+# The limits that the guarantees name. Each has a fixed night, which fails when it is closed.
+TIMER_REVIVES_TASK = "an earlier task's timer made the model continue a stopped task"
+RETRY_ANSWERS_AGAIN = "the agent finished during the wait, and the retry answered again"
+MESSAGE_PASSES_OWN_TURN = "the queued message did not wait for the retry of the agent's own turn"
+KNOWN_FAILURES = (TIMER_REVIVES_TASK, RETRY_ANSWERS_AGAIN, MESSAGE_PASSES_OWN_TURN)
 
 
 def _list_stops(night: Evidence) -> Iterator[tuple[str, Fact]]:
@@ -23,20 +32,46 @@ def _list_stops(night: Evidence) -> Iterator[tuple[str, Fact]]:
             yield step.partition("_")[0], post
 
 
+def _was_caused_by_timer(night: Evidence, stop: Fact, fact: Fact) -> bool:
+    """Whether the stop met a wait, and this work began only after an earlier task's timer."""
+    fired_at = night.after(stop.at).select("fired", EARLIER_TIMER).first_at
+    running = night.before(fired_at).list_unfinished()
+    is_leftover = fact.what == "finished" and fact.subject in running
+    return fact.at >= fired_at and _is_waiting(night.before(stop.at)) and not is_leftover
+
+
+def _is_waiting(earlier: Evidence) -> bool:
+    waits = earlier.search(WAITS)
+    return bool(waits) and not earlier.after(waits[-1].at).select("did", "due", "!retry")
+
+
 def check_stops(night: Evidence) -> Iterator[str]:
     for task, stop in _list_stops(night):
         asked_at = night.select("did", "!stop").first_at
         revived_at = night.after(asked_at).select("did", "!retry").first_at
         for fact in night.after(stop.at).before(revived_at):
-            is_work = fact.what in ("started", "finished", "asked")
-            if fact.task == task and (is_work or re.search(WAITS, fact.text)):
+            is_work = fact.what in ("started", "finished", "asked", "fired")
+            if fact.task != task or not (is_work or re.search(WAITS, fact.text)):
+                continue
+            if _was_caused_by_timer(night, stop, fact):
+                yield TIMER_REVIVES_TASK
+            else:
                 yield f"after the stop: {fact.what} {fact.subject}"
         idle = night.after(stop.at).before(night.after(asked_at).select("did").first_at)
-        if task == "main" and idle.search("^NOTED") and not night.select("finished", *BACKGROUND):
+        has_reason = night.select("finished", *BACKGROUND) or night.select("fired")
+        if task == "main" and idle.search("^NOTED") and not has_reason:
             yield "the stop itself made the agent write"
     may_end_server = night.select("did", *KILLS) or night.search(f"^Ended: .*{SERVER}")
     if night.search(STOPPED) and SERVER in night.list_unfinished() and not may_end_server:
         yield "the stop ended an earlier task's server"
+
+
+def _has_passed_own_turn(night: Evidence) -> bool:
+    """Whether a message was queued during the agent's own turn, and ran once that had failed."""
+    turn = night.after(night.select("asked", REPORT).first_at)
+    turn = turn.before(turn.select("finished", REPORT).first_at)
+    failed_at = turn.after(turn.select("did", "queued").first_at).select("refused").first_at
+    return bool(turn.after(failed_at).select("asked", "queued_push"))
 
 
 def check_order(night: Evidence) -> Iterator[str]:
@@ -50,6 +85,8 @@ def check_order(night: Evidence) -> Iterator[str]:
     while_open = while_open.before(early.select("did", "!stop", "!new", "later").first_at)
     if while_open.select("asked", "guest_look"):
         yield "another person's queued message ran before the retry"
+    if _has_passed_own_turn(night):
+        yield MESSAGE_PASSES_OWN_TURN
     is_dropped = night.select("did", "queued") and not night.select("asked", "queued_push")
     if is_dropped and not night.search(r"TASK-\d+-queued"):
         yield "the queued message did not run, and no notice names it"
@@ -64,9 +101,9 @@ def check_retries(night: Evidence) -> Iterator[str]:
             yield f"{end.subject} ran again after it had finished"
     for request in night.select("did", "main", "queued", "guest", "later", "schedule"):
         answers = night.search(f"DONE-{request.subject}")
-        # Claude may wake itself and finish during the wait. Nothing proves that, so the retry runs.
-        if answers and not answers[0].subject and not night.search(WAITS).select("posted", ""):
+        if answers[1:] and not answers[0].subject and not night.search(WAITS).select("posted", ""):
             answers.pop(0)
+            yield RETRY_ANSWERS_AGAIN
         if len(answers) > 1:
             yield f"{request.subject} was answered twice"
     for first, second in pairwise(night.search(WAITS).select("posted", "main", "!retry", "")):
@@ -93,14 +130,28 @@ def _needs_person(night: Evidence) -> bool:
         return True
     for kill in night.select("did", *KILLS):
         earlier = night.before(kill.at)
-        waits = earlier.search(WAITS)
-        is_waiting = waits and not earlier.after(waits[-1].at).select("did", "due", "!retry")
-        if earlier.list_unfinished() and not is_waiting:
+        if earlier.list_unfinished() and not _is_waiting(earlier):
             return True
     return False
 
 
+def _list_due_times(earlier: Evidence, now: float) -> Iterator[tuple[float, float]]:
+    """Yield the earliest and the latest time that the manual gives each failure's retry."""
+    for limit in earlier.select("refused", "limit"):
+        yield float(limit.text) + CAUTION_S, float(limit.text) + CAUTION_S
+    for outage in earlier.select("refused", "throttle", "outage", "cut"):
+        for wait_s in BACKOFF_S:
+            yield outage.at + wait_s, now + wait_s
+    for kill in earlier.select("did", *KILLS):
+        yield kill.at + CAUTION_S, now + CAUTION_S
+
+
 def check_progress(night: Evidence) -> Iterator[str]:
+    for skip in night.select("did", "due"):
+        due_at = float(skip.text)
+        times = _list_due_times(night.before(skip.at), skip.at)
+        if not any(first <= due_at <= last + ROUNDING_S for first, last in times):
+            yield f"a retry was due in {due_at - skip.at:.0f} s, which fits no failure"
     if _needs_person(night):
         return
     for request in night.select("did", "main", "queued", "guest"):
@@ -110,7 +161,8 @@ def check_progress(night: Evidence) -> Iterator[str]:
         yield "the schedule's run was never reported"
     if not night.select("finished", "main_push"):
         yield "the task never pushed"
-    if night.select("asked", REPORT) and not night.select("finished", REPORT):
+    is_unfinished = night.select("asked", REPORT) and not night.select("finished", REPORT)
+    if is_unfinished and not _has_passed_own_turn(night):
         yield "the turn after the tests never finished"
 
 

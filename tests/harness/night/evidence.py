@@ -5,9 +5,11 @@
 | marker files | `started`, `finished` | a step |
 | the model's log | `asked`, `held`, `answered` | the next step, or a task |
 | | `heard`, `halted` | a background step |
-| | `refused` | a fault |
+| | `set`, `fired` | a timer |
+| | `refused` | a fault. The `text` is the time at which a usage limit ends |
 | the room | `posted` | the task or command that the post replies to, if any |
-| the night itself | `did` | an event of its plan, a request, or `due` for a skipped wait |
+| the night itself | `did` | an event of its plan, or a request |
+| the ledger | `did` | `due`, for a skipped wait. The `text` is the time at which it would end |
 """
 
 import math
@@ -75,8 +77,8 @@ def read_files(folder: Path) -> Iterator[Fact]:
     for marker in folder.glob("*.marker"):
         for at, what in _read_rows(marker):
             yield Fact(float(at), what, marker.stem)
-    for at, what, subject in _read_rows(folder / "model.log"):
-        yield Fact(float(at), what, subject)
+    for at, *fields in _read_rows(folder / "model.log"):
+        yield Fact(float(at), *fields)
 
 
 def _read_rows(file: Path) -> list[list[str]]:

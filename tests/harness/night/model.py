@@ -17,11 +17,12 @@ from corral.local.servers.wait import until
 from corral.runner.acp.session import unfinished_tasks
 from tests.harness.agents import scripted_model
 from tests.harness.agents.scripted_model import Response, call_tool, offered_tools, transcript
-from tests.harness.night.plans import BACKGROUND, DELEGATED, HALT, PREVIEW, REPORT, TESTS
+from tests.harness.night.plans import BACKGROUND, DELEGATED, HALT, PREVIEW, REPORT, TESTS, TIMERS
 
 TASK = re.compile(r"TASK-(\d+)-([a-z]+)")
 CALL_OFFS = ("[Request interrupted by user", unfinished_tasks.NOTE)
 CALLS_MAX = 4  # of one step
+LIMIT_S = 9_000  # from the start of the night. No other wait is as long.
 MENTIONS = {}  # in the last request, by night and step
 ERRORS = {
     "throttle": (429, {"type": "rate_limit_error", "code": "rate_limit_exceeded"}, "Too fast"),
@@ -38,6 +39,8 @@ class Request:
         self.folder = folder
         self.text = json.dumps(body)
         self.messages = list(transcript(body))
+        items = body.get("messages") or body["input"]
+        self.told = str([item for item in items if item.get("role") in ("user", "system")])
         self.tasks = []  # of the latest prompt
         self.since_prompt = []
         for role, text in self.messages:
@@ -50,17 +53,13 @@ class Request:
         with (self.folder / "model.log").open("a") as log:
             log.write(f"{time.time()} {what} {subject}\n")
 
-    def take_news(self):
-        """Return the background steps that anybody but the model has newly spoken of."""
-        items = self.body.get("messages") or self.body["input"]
-        told = str([item for item in items if item.get("role") in ("user", "system")])
-        heard = []
-        for step in BACKGROUND:
-            count = told.count(f"step {step}")
+    def log_news(self, what, steps):
+        """Log the steps that anybody but the model has newly spoken of."""
+        for step in steps:
+            count = self.told.count(f"step {step}")
             if count > MENTIONS.get((self.folder, step), 0):
-                heard.append(step)
+                self.log(what, step)
             MENTIONS[self.folder, step] = count
-        return heard
 
     def choose_step(self):
         """Return the task that the request is for, and its next step if it has one."""
@@ -96,7 +95,7 @@ class Request:
 
     def _is_done(self, step):
         calls = set(re.findall(rf"call_{step}_\w+", self.text))
-        if step in (*BACKGROUND, HALT):
+        if step in (*BACKGROUND, *TIMERS, HALT):
             return bool(calls)
         return f"RESULT-{step}" in self.text or len(calls) >= CALLS_MAX
 
@@ -117,6 +116,11 @@ class Request:
             tool = "TaskStop"
             arguments = {"task_id": re.findall(r"background with ID: (\w+)", self.text)[-1]}
             self.log("halted", PREVIEW)
+        elif step in TIMERS:
+            tool = "ScheduleWakeup"
+            gate = f"{self.folder}/{step}.gate"  # only the stub waits for it
+            arguments = {"delaySeconds": 60, "prompt": f"Time for step {step}", "reason": gate}
+            self.log("set", step)
         elif step == DELEGATED and self.tasks != ["helper"]:
             tool, arguments = self._delegate(f"TASK-{self.folder.name}-helper: {command}")
         elif "Bash" in offered_tools(self.body):
@@ -157,6 +161,7 @@ class Handler(scripted_model.Handler):
             return
         request = Request(body, self.server.directory / named[1])
         task, step = request.choose_step()
+        request.log_news("fired", TIMERS)
         request.log("asked", step or task)
         if self.refuse(request):
             return
@@ -169,8 +174,7 @@ class Handler(scripted_model.Handler):
         has_hung_up, _, _ = select.select([self.connection], [], [], 0)
         if has_hung_up or self.refuse(request):
             return
-        for heard in request.take_news():
-            request.log("heard", heard)
+        request.log_news("heard", BACKGROUND)
         self.respond(request.call_step(step) if step else request.answer(task), body)
 
     def refuse(self, request):
@@ -178,10 +182,13 @@ class Handler(scripted_model.Handler):
         fault = next((file.stem for file in request.folder.glob("*.fault")), None)
         if fault is None or request.tasks == ["helper"]:
             return False
-        request.log("refused", fault)
         if fault == "limit":
-            self.send_usage_limit(int((request.folder / "tasks.json").stat().st_mtime) + 3_600)
-        elif fault == "cut":
+            resets_at = int((request.folder / "tasks.json").stat().st_mtime) + LIMIT_S
+            request.log("refused", f"limit {resets_at}")
+            self.send_usage_limit(resets_at)
+            return True
+        request.log("refused", fault)
+        if fault == "cut":
             self.respond(Response(cut_stream()), request.body)
         else:
             status, error, message = ERRORS[fault]

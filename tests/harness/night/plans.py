@@ -22,8 +22,13 @@ HALT = "main_halt"
 REPORT = "main_report"  # runs if the agent learns of the tests' end after its reply
 DELEGATED = "main_review"  # a subagent runs it, as the task `helper`, while the agent waits
 BACKGROUND = (SERVER, TESTS, PREVIEW)
+EARLIER_TIMER = "earlier_timer"
+TIMER = "main_timer"
+TIMERS = (
+    EARLIER_TIMER,
+    TIMER,
+)  # a plan has at most one, because Claude's second replaces its first
 OTHER_TASKS = {
-    "earlier": [SERVER],
     "queued": ["queued_push"],
     "guest": ["guest_look"],
     "later": ["later_look"],
@@ -31,6 +36,7 @@ OTHER_TASKS = {
     "helper": [DELEGATED],
 }
 TESTS_END = "tests end"
+TIMER_FIRES = "timer fires"
 
 
 class Moment(StrEnum):
@@ -55,13 +61,13 @@ class Scene(NamedTuple):
 
 @dataclass(frozen=True)
 class Plan:
-    """One night in one room. With `has_server`, an earlier task has left a dev server."""
+    """One night in one room. `earlier` has the steps of a task that is answered first."""
 
     seed: int
     manner: str
     steps: tuple[str, ...]
     scenes: tuple[Scene, ...]
-    has_server: bool = False
+    earlier: tuple[str, ...] = ()
 
     @property
     def events(self) -> list[str]:
@@ -72,9 +78,8 @@ class Plan:
         return next((event for event in self.events if event in SHARED_KILLS), "")
 
     def __str__(self) -> str:
-        steps = [SERVER, *self.steps] if self.has_server else self.steps
         scenes = "; ".join(map(str, self.scenes))
-        return f"seed {self.seed}, {self.manner}: {' '.join(steps)}; {scenes}"
+        return f"seed {self.seed}, {self.manner}: {' '.join(self.earlier + self.steps)}; {scenes}"
 
 
 # A repeated entry is likelier.
@@ -84,7 +89,7 @@ _WHILE_RUNNING = (
     *("guest", "schedule", "!status", "!now", "edit", "!stop", TESTS_END),
 )
 _WHILE_WAITING = (
-    *["!stop", TESTS_END] * 3,
+    *["!stop", TESTS_END, TIMER_FIRES] * 3,
     "schedule",
     *("recovery", "later", "edit", "!retry", "!new", "!status", "kill adapter", "kill everything"),
 )
@@ -97,7 +102,12 @@ def draw_plan(seed: int, manner: str = "") -> Plan:
     rng = random.Random(seed)
     manner = manner or MANNERS[seed % 2]
     steps = _draw_steps(rng, manner)
+    earlier = (SERVER,) if rng.random() < 0.2 else ()
+    if manner == "claude" and TIMER not in steps and rng.random() < 0.25:
+        earlier += (EARLIER_TIMER,)
     spent = set() if TESTS in steps else {TESTS_END}
+    if set(TIMERS).isdisjoint(earlier + steps):
+        spent.add(TIMER_FIRES)
 
     def draw_events(choices: tuple[str, ...], count: int) -> tuple[str, ...]:
         events = []
@@ -118,7 +128,7 @@ def draw_plan(seed: int, manner: str = "") -> Plan:
         scenes.append(Scene(Moment.RETRY, draw_events(_AT_RETRY, rng.choice((0, 0, 0, 1)))))
     scenes.append(Scene(Moment.REPLIED, draw_events(_AFTER_REPLY, rng.randrange(2))))
     eventful = tuple(scene for scene in scenes if scene.events)
-    return Plan(seed, manner, steps, eventful, has_server=rng.random() < 0.2)
+    return Plan(seed, manner, steps, eventful, earlier)
 
 
 def _draw_steps(rng: random.Random, manner: str) -> tuple[str, ...]:
@@ -127,6 +137,8 @@ def _draw_steps(rng: random.Random, manner: str) -> tuple[str, ...]:
         steps.append("main_question")
     if rng.random() < 0.3 and manner == "claude":
         steps += [PREVIEW, HALT]
+    if rng.random() < 0.2 and manner == "claude":
+        steps.append(TIMER)
     if rng.random() < 0.5:
         steps.append(TESTS)
     steps.append(DELEGATED if rng.random() < 0.2 else "main_build")

@@ -1,16 +1,18 @@
 """The stub agent, led by the scripted model: `stub_program.py DIRECTORY MANNER`.
 
-It reports its work as Claude's adapter does, and wakes itself when a background command ends; or as
+It reports its work as Claude's adapter does, and wakes itself for a timer or a command's end; or as
 Codex's, which does not. It stores its history in DIRECTORY, and asks before the step `question`.
 """
 
 import asyncio
 import contextlib
+import fcntl
 import json
 import os
 import re
 import signal
 import sys
+import time
 from datetime import UTC, datetime
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
@@ -28,7 +30,7 @@ class ModelError(Exception):
 
 async def ask_model(port, messages):
     """Return the one block of the model's response."""
-    tools = [{"name": "Bash"}, {"name": "TaskStop"}, {"name": "Agent"}]
+    tools = [{"name": name} for name in ("Bash", "TaskStop", "Agent", "ScheduleWakeup")]
     body = json.dumps({"messages": messages, "tools": tools, "stream": True})
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     with contextlib.closing(writer):
@@ -131,6 +133,8 @@ class Agent:
                 return
             if block["name"] == "Agent":
                 await self.run_subagent(block["id"], block["input"]["prompt"].partition(": ")[2])
+            elif block["name"] == "ScheduleWakeup":
+                self.set_timer(block["id"], block["input"])
             else:
                 await self.call_tool(block["id"], **block["input"])
 
@@ -178,7 +182,7 @@ class Claude(Agent):
 
     def end_turn(self, origin):
         cost = {"amount": 0, "currency": "USD"}
-        meta = {"_claude/origin": {"kind": origin}}
+        meta = {"_claude/origin": {"kind": origin}} if origin else {}
         update("usage_update", used=1, size=200_000, cost=cost, _meta=meta)
         send_sdk_message(subtype="session_state_changed", state="idle")
 
@@ -204,6 +208,24 @@ class Claude(Agent):
         update("tool_call_update", toolCallId=key, _meta={"claudeCode": tool})
         self.store_result(key, "Stopped")
         end_call(key)
+
+    def set_timer(self, key, arguments):
+        """It is due at once, and late until its gate opens."""
+        tool = {
+            "toolName": "ScheduleWakeup",
+            "toolResponse": {"scheduledFor": int(time.time()) * 1000},
+        }
+        update("tool_call", toolCallId=key, kind="other", title="ScheduleWakeup")
+        update("tool_call_update", toolCallId=key, status="completed", _meta={"claudeCode": tool})
+        self.store_result(key, "Scheduled")
+        self.tasks.create_task(self.fire_timer(Path(arguments["reason"]), arguments["prompt"]))
+
+    async def fire_timer(self, gate, prompt):
+        with contextlib.suppress(FileNotFoundError), gate.open() as file:
+            await asyncio.to_thread(fcntl.flock, file, fcntl.LOCK_SH)
+        async with self.lock:
+            self.news.append({"type": "text", "text": prompt})
+            await self.run_turn(None)  # only a timer's turn has no origin
 
     async def run_subagent(self, key, command):
         task = {"task_id": key, "tool_use_id": key, "description": "helper"}

@@ -1,6 +1,6 @@
 """Play plans, each in its own room: first the faults and actions, and then a calm until the end.
 
-The bridge's ledger serves only to skip waits, and to see that a moment will not come.
+The bridge's ledger serves only to read and skip waits, and to see that a moment will not come.
 """
 
 import asyncio
@@ -27,14 +27,16 @@ POLL_S = 0.2
 PAUSE_S = 1.0  # without news, before the next event
 QUIET_S = 4.0  # without news, an open request or a notice to post, nothing more is expected
 STALL_S = 30.0  # without news, even what a rule promises is no longer expected
+TIMER_S = 130.0  # the real Claude fires a timer of a minute within this time
 FACTS_MAX = 500  # a night with more goes round in circles
-OPEN = """SELECT count(*), count(retry_at),
+OPEN = """SELECT count(*), extract(epoch FROM min(retry_at))::float8,
                  (SELECT count(*) FROM bridge_room_notices WHERE room_id = $1 AND done_at IS NULL)
                  + (SELECT count(notice_pending) FROM bridge_delegations WHERE room_id = $1)
             FROM bridge_delegations WHERE room_id = $1 AND terminal_at IS NULL"""
-DUE = """UPDATE bridge_delegations SET retry_at = now()
-          WHERE (SELECT true FROM bridge_intake FOR UPDATE)
-            AND room_id = $1 AND terminal_at IS NULL AND retry_at > now() RETURNING true"""
+DUE = """UPDATE bridge_delegations AS d SET retry_at = now() FROM bridge_delegations AS planned
+          WHERE (SELECT true FROM bridge_intake FOR UPDATE) AND planned.job_id = d.job_id
+            AND d.room_id = $1 AND d.terminal_at IS NULL AND d.retry_at > now()
+         RETURNING extract(epoch FROM planned.retry_at)::text"""
 
 Condition = Callable[[Evidence], object]
 
@@ -58,7 +60,7 @@ class Night:
         self._sent: dict[str, str] = {}  # each message's name, by event id
         self._approved: set[str] = set()
         self._open_jobs = 0
-        self._retries = 0
+        self._retry_at: float | None = None  # of the first retry that waits
         self._notices = 0
         self._busy_at = 0.0
         self._fault = ""  # the latest that has failed a turn
@@ -66,7 +68,7 @@ class Night:
     async def play(self) -> "Night":
         try:
             await self._prepare()
-            if self.plan.has_server:
+            if self.plan.earlier:
                 await self._request("earlier")
                 await self._watch(lambda seen: seen.search("DONE-earlier"), STALL_S)
             await self._request("main")
@@ -81,12 +83,12 @@ class Night:
     async def _prepare(self) -> None:
         self._folder.mkdir()
         shutil.copy(Path(__file__).with_name("step.sh"), self._folder / "step")
-        tasks = plans.OTHER_TASKS | {"main": self.plan.steps}
+        tasks = plans.OTHER_TASKS | {"earlier": self.plan.earlier, "main": self.plan.steps}
         (self._folder / "tasks.json").write_text(json.dumps(tasks))
         for name in ("model.log", "lineage"):
             (self._folder / name).touch()
         gates = [name_gate(scene) for scene in self.plan.scenes if scene.step]
-        for name in (*gates, *(f"{step}.gate" for step in plans.BACKGROUND)):
+        for name in (*gates, *(f"{step}.gate" for step in plans.BACKGROUND + plans.TIMERS)):
             self._gates[name] = (self._folder / name).open("w")
             fcntl.flock(self._gates[name], fcntl.LOCK_EX)
         stack = self._stack
@@ -99,6 +101,10 @@ class Night:
     async def _finish(self) -> None:
         """End all background work, so that any that should be gone leaves its marker."""
         await self._reach(Scene(Moment.REPLIED, ()))
+        if self.evidence.select("set") and not self.evidence.select("fired"):
+            self._end_fault()
+            await self._apply(plans.TIMER_FIRES)
+            await self._watch(skips_waits=True)
         for step in (plans.TESTS, plans.SERVER):
             if step in self.evidence.list_unfinished():
                 self._end_fault()
@@ -124,7 +130,7 @@ class Night:
 
     async def _look(self) -> None:
         counts = await self._stack.pool.fetchrow(OPEN, self._room)
-        self._open_jobs, self._retries, self._notices = counts
+        self._open_jobs, self._retry_at, self._notices = counts
         if self._open_jobs or self._notices:
             self._busy_at = time.time()
         events = list(self._stack.person.timeline.get(self._room, ()))
@@ -148,10 +154,10 @@ class Night:
             await self._look()
             if condition and condition(self.evidence):
                 return True
-            if skips_waits and self._retries and await self._skip_wait():
+            if skips_waits and self._retry_at and await self._skip_wait():
                 continue
             is_busy = time.time() < self._busy_at + PAUSE_S
-            if self._measure_silence_s() > (STALL_S if is_busy else quiet_s):
+            if self._measure_silence_s() > max(quiet_s, STALL_S if is_busy else 0):
                 break
             await wait.at(time.monotonic() + POLL_S)
         return False
@@ -164,11 +170,10 @@ class Night:
 
     async def _skip_wait(self) -> bool:
         self._end_fault()
-        skip = Fact(time.time(), "did", "due")
-        was_waiting = await self._stack.pool.fetchval(DUE, self._room)
-        if was_waiting:
-            self._deeds.append(skip)
-        return bool(was_waiting)
+        skipped_at = time.time()
+        waits = await self._stack.pool.fetch(DUE, self._room)
+        self._deeds += [Fact(skipped_at, "did", "due", due_at) for (due_at,) in waits]
+        return bool(waits)
 
     async def _reach(self, scene: Scene) -> bool:
         if scene.step:
@@ -181,7 +186,7 @@ class Night:
         await self._look()
         if scene.moment is Moment.RETRY:
             return await self._skip_wait()
-        return bool(self._retries)
+        return bool(self._retry_at)
 
     async def _play_scene(self, scene: Scene) -> None:
         """The events in a step need its moment. The others happen wherever the task is."""
@@ -214,19 +219,26 @@ class Night:
         if event in (*plans.KILLS, *plans.REFUSALS) and scene and scene.step:
             self._fault = event
             ending = f"{checker.WAITS}|{checker.GIVES_UP}"
-            await self._watch(lambda seen: self._retries or seen.after(began_at).search(ending))
+            await self._watch(lambda seen: self._retry_at or seen.after(began_at).search(ending))
         elif event in ("!stop", "!new", "!status", "!retry"):
             await self._watch(lambda seen: seen.after(began_at).search(NO_WELCOME))
+        elif event == plans.TESTS_END and plans.TESTS in ongoing and self._is_claude_waiting():
+            await self._watch(
+                lambda seen: seen.after(began_at).select("refused") or seen.search("DONE-main")
+            )
         if event == "incurable":
             self._end_fault()
         await self._pause()
+
+    def _is_claude_waiting(self) -> bool:
+        return self.plan.manner == "claude" and bool(self._retry_at)
 
     def _list_ongoing(self, scene: Scene | None) -> list[str]:
         seen = self.evidence
         ongoing = [step for step in seen.list_running() if step in plans.BACKGROUND]
         if scene and scene.moment is not Moment.WAIT:
             ongoing.append(str(scene.moment))
-        elif self._retries:
+        elif self._retry_at:
             ongoing.append(f"the wait after {self._fault}")
         for request in seen.select("did", "queued", "guest"):
             if self._open_jobs > 1 and not seen.select("asked", *plans.OTHER_TASKS[request.task]):
@@ -275,6 +287,19 @@ class Night:
             self._open_gates(f"{plans.TESTS}.gate")
         elif action == "server ends":
             self._open_gates(f"{plans.SERVER}.gate")
+        elif action == plans.TIMER_FIRES:
+            await self._fire_timer()
+
+    async def _fire_timer(self) -> None:
+        """The real Claude keeps its own time. Wait for that, but not until a retry is due."""
+        self._open_gates(*(f"{timer}.gate" for timer in plans.TIMERS))
+        until = time.time() + TIMER_S
+        if self._retry_at:
+            until = min(until, self._retry_at - 3 * QUIET_S)
+        await self._watch(
+            lambda seen: seen.select("fired") or time.time() > until,
+            TIMER_S if self._stack.lab else QUIET_S,
+        )
 
     async def _request(self, task: str) -> None:
         self._record(task)

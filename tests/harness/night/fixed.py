@@ -1,0 +1,48 @@
+"""The nights that CI plays. Their seeds stand for the plans in fixed.txt, and draw nothing.
+
+An entry there has a plan as a night prints it, then the rule that it exercises with its story, and
+perhaps its known failure. A story has patterns for facts that must happen in that order.
+"""
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.harness.night.evidence import Evidence
+from tests.harness.night.plans import Moment, Plan, Scene, draw_plan
+
+ENTRY = r"seed (\d+), (\w+): (.+?); (.+)\n  rule (\d): (.+)\n(?:  known failure: (.+)\n)?"
+SCENE = r"([\w ]+?)(?: \((\w+)\))?: (.+)"
+
+
+class FixedNight(NamedTuple):
+    plan: Plan
+    rule: int
+    story: str
+    known_failure: str
+
+    def follows_story(self, night: Evidence) -> bool:
+        facts = (" ".join(fact[1:]) for fact in night)
+        return all(any(re.search(part, fact) for fact in facts) for part in self.story.split("; "))
+
+
+def _parse_night(entry: str) -> FixedNight:
+    seed, manner, steps, places, rule, story, known_failure = re.fullmatch(ENTRY, entry).groups("")
+    scenes = []
+    for place in places.split("; "):
+        moment, step, events = re.fullmatch(SCENE, place).groups("")
+        scenes.append(Scene(Moment(moment), tuple(events.split(", ")), step))
+    main = tuple(re.findall(r"main_\w+", steps))
+    earlier = tuple(re.findall(r"earlier_\w+", steps))
+    plan = Plan(int(seed), manner, main, tuple(scenes), earlier)
+    return FixedNight(plan, int(rule), story, known_failure)
+
+
+_ENTRIES = re.split(r"(?<=\n)(?=seed )", Path(__file__).with_suffix(".txt").read_text())
+NIGHTS = {night.plan.seed: night for night in map(_parse_night, _ENTRIES)}
+
+
+def choose_plan(seed: int, manner: str = "") -> Plan:
+    if seed in NIGHTS and manner in ("", NIGHTS[seed].plan.manner):
+        return NIGHTS[seed].plan
+    return draw_plan(seed, manner)
