@@ -65,13 +65,18 @@ def replying(model: ModelDeployment) -> bytes:
     return entry
 
 
-def interrupted(model: ModelDeployment) -> bytes:
-    """The runner died under it; what follows from the source's policy is committed."""
-    entry = running(model)
+def die(model: ModelDeployment) -> None:
+    """The runner is killed and another one connects."""
     model.lose_runner(dead=True)
     model.connect_runner()
     model.tick()
     model.talk()
+
+
+def interrupted(model: ModelDeployment) -> bytes:
+    """The runner died under it; what follows from the source's policy is committed."""
+    entry = running(model)
+    die(model)
     return entry
 
 

@@ -13,8 +13,7 @@ from tests.unit.cowboy.engine.model_redis import Faults
 NOT_NOW = Faults(ack=NotNow("LOADING"), own_ack=NotNow("LOADING"))
 
 
-def test_dispatch_acknowledges_with_the_hand_over() -> None:
-    model = ModelDeployment()
+def test_dispatch_acknowledges_with_the_hand_over(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     turn = model.turn(entry)
     assert (turn.ack, turn.ack_attempts) == (Ack.UNACKED, 1), "the attempt is committed first"
@@ -41,8 +40,7 @@ def test_an_acknowledgement_shares_a_packet_with_its_reply() -> None:
     assert model.redis.pending == set()
 
 
-def test_dispatch_leaves_pending_what_only_waits() -> None:
-    model = ModelDeployment()
+def test_dispatch_leaves_pending_what_only_waits(model: ModelDeployment) -> None:
     entry = stages.queued(model)
     model.settle_all()
     assert model.redis.pending == {entry}
@@ -229,8 +227,7 @@ def test_an_unreachable_or_busy_redis_spends_no_attempt() -> None:
     model.finish()
 
 
-def test_a_zero_count_on_the_first_ack_is_an_anomaly() -> None:
-    model = ModelDeployment()
+def test_a_zero_count_on_the_first_ack_is_an_anomaly(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     model.redis.pending.clear()  # as with the wrong group
     model.settle_all()
@@ -250,8 +247,9 @@ def test_a_count_below_a_whole_batch() -> None:
 
 
 @pytest.mark.parametrize("crash", [True, False])
-def test_a_repeated_acknowledgement_may_well_be_zero(*, crash: bool) -> None:
-    model = ModelDeployment()
+def test_a_repeated_acknowledgement_may_well_be_zero(
+    model: ModelDeployment, *, crash: bool
+) -> None:
     entry = stages.dispatched(model)
     model.lose_answer()
     assert model.redis.pending == set()
@@ -266,8 +264,7 @@ def test_a_repeated_acknowledgement_may_well_be_zero(*, crash: bool) -> None:
     model.finish()
 
 
-def test_an_unsent_ack_is_not_a_repeat() -> None:
-    model = ModelDeployment()
+def test_an_unsent_ack_is_not_a_repeat(model: ModelDeployment) -> None:
     model.detach()
     model.attach()
     model.tick()
@@ -278,8 +275,7 @@ def test_an_unsent_ack_is_not_a_repeat() -> None:
 
 
 @pytest.mark.parametrize("stage", [stages.dispatched, stages.unacknowledged])
-def test_a_deleted_entry_makes_no_short_count(stage: stages.Stage) -> None:
-    model = ModelDeployment()
+def test_a_deleted_entry_makes_no_short_count(model: ModelDeployment, stage: stages.Stage) -> None:
     entry = stage(model)
     model.redis.delete(entry)
     model.reclaim()

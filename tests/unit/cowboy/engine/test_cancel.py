@@ -105,8 +105,7 @@ def test_a_cancel_survives_a_crash(
     assert model.outcomes(order) == [Outcome.CANCEL_APPLIED]
 
 
-def test_a_cancel_in_the_batch_of_its_target() -> None:
-    model = ModelDeployment()
+def test_a_cancel_in_the_batch_of_its_target(model: ModelDeployment) -> None:
     entry = model.add(message_id=TARGET_ID)
     order = model.add(None, kind=b"cancel", cancels=TARGET_ID)
     by_id = model.add()
@@ -138,8 +137,7 @@ def test_a_cancel_of_a_parked_target_in_the_same_batch() -> None:
      b"scout.a2a.x.1-0", "\u0661-0".encode(), b"1_0-0", b"+1-0", b"9" * 60],
     ids=repr,
 )  # fmt: skip
-def test_nothing_to_cancel(name: bytes | None) -> None:
-    model = ModelDeployment()
+def test_nothing_to_cancel(model: ModelDeployment, name: bytes | None) -> None:
     entry = model.deliver()
     order = model.deliver(None, kind=b"cancel", cancels=name)
     assert model.state(entry) is State.DISPATCHED
@@ -148,8 +146,7 @@ def test_nothing_to_cancel(name: bytes | None) -> None:
     assert model.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_a_cancel_of_itself_or_of_a_cancel() -> None:
-    model = ModelDeployment()
+def test_a_cancel_of_itself_or_of_a_cancel(model: ModelDeployment) -> None:
     itself = model.deliver(None, kind=b"cancel", cancels=b"1-0")
     by_message = model.deliver(None, kind=b"cancel", cancels=b"me", message_id=b"me")
     of_cancel = model.deliver(None, kind=b"cancel", cancels=unpack_id(itself))
@@ -158,8 +155,7 @@ def test_a_cancel_of_itself_or_of_a_cancel() -> None:
         assert model.outcomes(order) == [Outcome.CANCEL_UNKNOWN]
 
 
-def test_a_cancel_of_a_cancel_that_waits() -> None:
-    model = ModelDeployment()
+def test_a_cancel_of_a_cancel_that_waits(model: ModelDeployment) -> None:
     entry = stages.running(model)
     first = model.cancel(TARGET_ID)
     second = model.cancel(unpack_id(first))
@@ -169,8 +165,7 @@ def test_a_cancel_of_a_cancel_that_waits() -> None:
     assert model.state(entry) is State.CANCELLED
 
 
-def test_two_cancels_of_one_run() -> None:
-    model = ModelDeployment()
+def test_two_cancels_of_one_run(model: ModelDeployment) -> None:
     stages.running(model)
     orders = [model.cancel(TARGET_ID) for _ in range(2)]
     model.finish()
@@ -178,8 +173,7 @@ def test_two_cancels_of_one_run() -> None:
         assert model.outcomes(order) == [Outcome.CANCEL_APPLIED]
 
 
-def test_the_agent_was_faster_than_the_kill() -> None:
-    model = ModelDeployment()
+def test_the_agent_was_faster_than_the_kill(model: ModelDeployment) -> None:
     entry = stages.running(model)
     order = model.cancel(TARGET_ID)
     model.end_run(entry, "completed", b"done after all")
@@ -188,8 +182,7 @@ def test_the_agent_was_faster_than_the_kill() -> None:
     assert model.outcomes(order) == [Outcome.CANCEL_TOO_LATE]
 
 
-def test_the_runner_refuses_what_was_cancelled() -> None:
-    model = ModelDeployment()
+def test_the_runner_refuses_what_was_cancelled(model: ModelDeployment) -> None:
     model.runner.refusing = "no_such_program"
     entry = stages.dispatched(model)
     order = model.cancel(TARGET_ID)
@@ -213,8 +206,7 @@ def test_the_runner_is_lost_with_the_kill(stage: Stage, *, dead: bool) -> None:
     assert model.runner.went[model.turn(entry).id] == (stage is stages.running)
 
 
-def test_a_cancel_waits_for_the_killed_run_and_holds_its_channel() -> None:
-    model = ModelDeployment()
+def test_a_cancel_waits_for_the_killed_run_and_holds_its_channel(model: ModelDeployment) -> None:
     entry = stages.running(model)
     behind = stages.other(model)
     model.cancel(TARGET_ID)
@@ -225,8 +217,7 @@ def test_a_cancel_waits_for_the_killed_run_and_holds_its_channel() -> None:
     model.finish()
 
 
-def test_the_newest_message_of_an_id_is_meant() -> None:
-    model = ModelDeployment()
+def test_the_newest_message_of_an_id_is_meant(model: ModelDeployment) -> None:
     older = model.deliver(b"one", channel=CHANNEL, message_id=TARGET_ID)
     newer = model.deliver(b"two", channel=CHANNEL, message_id=TARGET_ID)
     model.cancel(TARGET_ID)
@@ -235,8 +226,7 @@ def test_the_newest_message_of_an_id_is_meant() -> None:
     assert model.state(newer) is State.CANCELLED
 
 
-def test_a_cancel_that_carries_the_id_it_cancels_survives_a_crash() -> None:
-    model = ModelDeployment()
+def test_a_cancel_that_carries_the_id_it_cancels_survives_a_crash(model: ModelDeployment) -> None:
     entry = stages.running(model)
     order = model.cancel(TARGET_ID, message_id=TARGET_ID)
     model.restart()
@@ -245,8 +235,7 @@ def test_a_cancel_that_carries_the_id_it_cancels_survives_a_crash() -> None:
     assert model.outcomes(order) == [Outcome.CANCEL_APPLIED]
 
 
-def test_a_turn_id_means_its_own_epoch() -> None:
-    model = ModelDeployment()
+def test_a_turn_id_means_its_own_epoch(model: ModelDeployment) -> None:
     former = stages.running(model)
     turn_id = model.turn(former).id
     model.empty_redis()
@@ -300,8 +289,7 @@ def test_a_later_message_of_the_id_is_not_what_a_waiting_cancel_meant() -> None:
     assert model.state(later) is State.DONE
 
 
-def test_two_cancels_that_carry_the_id_they_cancel() -> None:
-    model = ModelDeployment()
+def test_two_cancels_that_carry_the_id_they_cancel(model: ModelDeployment) -> None:
     entry = stages.running(model)
     first = model.cancel(TARGET_ID, message_id=TARGET_ID)
     second = model.cancel(TARGET_ID, message_id=TARGET_ID, sender=b"ann")
@@ -310,15 +298,13 @@ def test_two_cancels_that_carry_the_id_they_cancel() -> None:
     assert model.state(entry) is State.CANCELLED
 
 
-def test_an_epoch_that_no_ledger_can_hold() -> None:
-    model = ModelDeployment()
+def test_an_epoch_that_no_ledger_can_hold(model: ModelDeployment) -> None:
     order = model.cancel(b"scout.a2a.%d.1-0" % 2**70)
     model.finish()
     assert model.outcomes(order) == [Outcome.CANCEL_UNKNOWN]
 
 
-def test_a_message_id_that_looks_like_a_turn_id_of_elsewhere() -> None:
-    model = ModelDeployment()
+def test_a_message_id_that_looks_like_a_turn_id_of_elsewhere(model: ModelDeployment) -> None:
     entry = model.deliver(message_id=b"other.a2a.1.5-0")
     order = model.cancel(b"other.a2a.1.5-0")
     model.finish()

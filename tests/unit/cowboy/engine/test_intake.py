@@ -43,8 +43,7 @@ def test_the_same_message_again_starts_nothing(ack: str) -> None:
     assert model.driver.intake.watermark == third
 
 
-def test_the_same_message_in_one_batch() -> None:
-    model = ModelDeployment()
+def test_the_same_message_in_one_batch(model: ModelDeployment) -> None:
     entries = [model.add(**WORDS) for _ in range(3)]
     model.read()
     model.tick()
@@ -64,8 +63,7 @@ def test_a_reused_id_with_other_content_is_an_anomaly_and_starts_a_turn() -> Non
     assert not model.notes("duplicate")
 
 
-def test_duplicates_and_conflicts_mixed_in_one_batch() -> None:
-    model = ModelDeployment()
+def test_duplicates_and_conflicts_mixed_in_one_batch(model: ModelDeployment) -> None:
     other = WORDS | {"content": b"other"}
     first, _, second, _ = (model.add(**words) for words in (WORDS, WORDS, other, other))
     model.read()
@@ -77,16 +75,14 @@ def test_duplicates_and_conflicts_mixed_in_one_batch() -> None:
     assert len(model.notes("conflict")) == 1
 
 
-def test_messages_without_an_id_are_never_duplicates() -> None:
-    model = ModelDeployment()
+def test_messages_without_an_id_are_never_duplicates(model: ModelDeployment) -> None:
     words = WORDS | {"message_id": None}
     entries = [model.deliver(**words), model.deliver(**words), model.deliver(**words)]
     assert entries_with_turns(model) == entries
     model.finish()
 
 
-def test_a_refused_message_again_is_a_duplicate_too() -> None:
-    model = ModelDeployment()
+def test_a_refused_message_again_is_a_duplicate_too(model: ModelDeployment) -> None:
     large = WORDS | {"content": b"x" * (CONTENT_MAX_BYTES + 1)}
     first, second = model.deliver(**large), model.deliver(**large)
     model.finish()
@@ -186,8 +182,7 @@ def test_an_entry_that_the_group_does_not_offer_is_recorded_unless_it_was_taken(
     assert [note.entry for note in model.notes("passed_over")] == [unpack_id(other).decode()]
 
 
-def test_an_entry_that_redis_took_off_the_list_itself() -> None:
-    model = ModelDeployment()
+def test_an_entry_that_redis_took_off_the_list_itself(model: ModelDeployment) -> None:
     entry = model.add()
     model.redis.read(1)
     model.redis.delete(entry)
@@ -244,8 +239,7 @@ def test_a_waiting_turn_stays_pending(ack: str) -> None:
     model.finish()
 
 
-def test_an_entry_offered_twice_at_its_first_time() -> None:
-    model = ModelDeployment()
+def test_an_entry_offered_twice_at_its_first_time(model: ModelDeployment) -> None:
     entry = model.add()
     (item,) = model.redis.read(1)
     intake, ledger = model.driver.intake, model.driver.ledger
@@ -275,8 +269,7 @@ def test_below_the_watermark_nothing_starts_whatever_recreated_the_group() -> No
     assert packet.work.acks == [b"1-0", b"2-0"]
 
 
-def test_the_watermark_waits_for_the_drain() -> None:
-    model = ModelDeployment()
+def test_the_watermark_waits_for_the_drain(model: ModelDeployment) -> None:
     first = stages.replying(model)
     model.settle_all()
     assert model.driver.intake.watermark == first
@@ -337,8 +330,7 @@ def test_no_entry_can_disturb_the_one_after_it(entries: list[dict[bytes, bytes]]
     model.close()
 
 
-def test_ids_may_use_all_their_bits() -> None:
-    model = ModelDeployment()
+def test_ids_may_use_all_their_bits(model: ModelDeployment) -> None:
     entry = entry_id(2**64 - 2, 2**64 - 1)
     intake, ledger = model.driver.intake, model.driver.ledger
     model.redis.log[entry] = model.redis.entries[entry] = {b"content": b"x"}

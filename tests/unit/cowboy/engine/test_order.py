@@ -24,8 +24,7 @@ def test_one_channel_is_served_in_order_and_one_at_a_time() -> None:
     model.finish()
 
 
-def test_entries_without_channel_share_one() -> None:
-    model = ModelDeployment()
+def test_entries_without_channel_share_one(model: ModelDeployment) -> None:
     first, second, third = (model.add(channel=channel) for channel in (None, b"", None))
     model.read()
     model.tick()

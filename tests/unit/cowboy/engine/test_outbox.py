@@ -58,8 +58,7 @@ def test_an_answer_carries_its_routing_fields_and_is_added_once(ack: str) -> Non
     model.finish()
 
 
-def test_a_notice_is_marked_and_echoes_only_the_given_fields() -> None:
-    model = ModelDeployment()
+def test_a_notice_is_marked_and_echoes_only_the_given_fields(model: ModelDeployment) -> None:
     entry = model.deliver(b"x", kind=b"odd", sender=b"ann")
     model.settle_all()
     (added,) = model.redis.outbox
@@ -318,8 +317,7 @@ def test_a_held_notice_that_is_refused_ends_in_the_dead_letters() -> None:
     model.finish()
 
 
-def test_terminal_turns_have_no_content() -> None:
-    model = ModelDeployment()
+def test_terminal_turns_have_no_content(model: ModelDeployment) -> None:
     secret = b"only between us"
     entry = model.deliver(secret)
     model.talk()

@@ -54,8 +54,7 @@ def test_waits_are_reported_once_and_again_after_a_kill(runner):
     assert pass_second(model) == ["busy", "started"]
 
 
-def test_a_quick_reply_gets_no_report():
-    model = ModelDeployment()
+def test_a_quick_reply_gets_no_report(model: ModelDeployment):
     entry = ask(model, b"red")
     model.later(900)
     model.tick()
@@ -64,8 +63,7 @@ def test_a_quick_reply_gets_no_report():
     assert model.outcomes(entry) == ["completed"]
 
 
-def test_a_refused_report_is_repeated():
-    model = ModelDeployment()
+def test_a_refused_report_is_repeated(model: ModelDeployment):
     ask(model, b"red")
     model.later(1_000)
     model.tick()

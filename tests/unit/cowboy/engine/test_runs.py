@@ -8,23 +8,15 @@ from corral.cowboy.engine.machine import REFUSAL_RETRY_MS, TRANSIENT_REFUSALS
 from corral.runner.protocol.messages import Finished, RunOutcome, RunPhase, RunResult, RunState
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.deployment import ModelDeployment
+from tests.unit.cowboy.engine.stages import die
 
 OLD = 7  # an attempt that no turn here has
-
-
-def die(model: ModelDeployment) -> None:
-    """The runner is killed and another one connects."""
-    model.lose_runner(dead=True)
-    model.connect_runner()
-    model.tick()
-    model.talk()
 
 
 # ---------------------------------------------------------------- the way of one turn
 
 
-def test_the_start_is_committed_before_go() -> None:
-    model = ModelDeployment()
+def test_the_start_is_committed_before_go(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     turn = model.turn(entry)
     assert (turn.attempt, turn.starts, turn.started_at_ms) == (1, 0, None)
@@ -37,8 +29,7 @@ def test_the_start_is_committed_before_go() -> None:
     assert model.runner.runs[turn.id].phase is RunPhase.PREPARED, "go follows the commit"
 
 
-def test_an_uncommitted_start_sends_no_go() -> None:
-    model = ModelDeployment()
+def test_an_uncommitted_start_sends_no_go(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     model.hear()
     model.tick(fail=True)
@@ -48,8 +39,7 @@ def test_an_uncommitted_start_sends_no_go() -> None:
     assert model.runner.went[model.turn(entry).id] == 1
 
 
-def test_killed_between_start_and_go() -> None:
-    model = ModelDeployment()
+def test_killed_between_start_and_go(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     model.hear()
     model.tick(die=True)
@@ -68,8 +58,7 @@ OWN_ENDS = [o for o in RunOutcome if o not in {RunOutcome.KILLED, RunOutcome.SES
 
 
 @pytest.mark.parametrize("outcome", OWN_ENDS)
-def test_every_outcome_of_a_run(outcome: RunOutcome) -> None:
-    model = ModelDeployment()
+def test_every_outcome_of_a_run(model: ModelDeployment, outcome: RunOutcome) -> None:
     entry = stages.running(model)
     model.runner.end(model.turn(entry).id, outcome, b"words", "exit status 3")
     model.talk()
@@ -107,8 +96,7 @@ def test_the_list_of_calls_is_in_the_notice_but_not_in_its_cause(outcome: str | 
     assert notice.encode().split(b"\n\n")[1:] == [work]
 
 
-def test_a_detail_has_a_bound() -> None:
-    model = ModelDeployment()
+def test_a_detail_has_a_bound(model: ModelDeployment) -> None:
     entry = stages.running(model)
     model.runner.end(model.turn(entry).id, "exit_nonzero", b"", "x" * 201)
     model.talk()
@@ -116,8 +104,7 @@ def test_a_detail_has_a_bound() -> None:
     model.finish()
 
 
-def test_an_empty_reply_gets_a_notice_and_a_binary_one_is_kept() -> None:
-    model = ModelDeployment()
+def test_an_empty_reply_gets_a_notice_and_a_binary_one_is_kept(model: ModelDeployment) -> None:
     entry = stages.running(model)
     model.end_run(entry, reply=b"")
     model.finish()
@@ -129,8 +116,7 @@ def test_an_empty_reply_gets_a_notice_and_a_binary_one_is_kept() -> None:
     assert model.redis.outbox[-1].fields["content"] == b"\0\xff"
 
 
-def test_a_result_is_forgotten_after_its_commit_only() -> None:
-    model = ModelDeployment()
+def test_a_result_is_forgotten_after_its_commit_only(model: ModelDeployment) -> None:
     entry = stages.running(model)
     turn_id = model.turn(entry).id
     model.runner.end(turn_id, "completed", b"done")
@@ -144,8 +130,7 @@ def test_a_result_is_forgotten_after_its_commit_only() -> None:
     assert model.answers(entry) == [(Outcome.COMPLETED, "done")]
 
 
-def test_the_runner_refuses_a_turn() -> None:
-    model = ModelDeployment()
+def test_the_runner_refuses_a_turn(model: ModelDeployment) -> None:
     model.runner.refusing = "no_such_program"
     entry = model.deliver()
     model.talk()
@@ -184,8 +169,7 @@ def test_a_runner_without_room_is_asked_again(reason: str, between: str) -> None
     assert model.runner.went[model.turn(entry).id] == 1
 
 
-def test_a_cancelled_turn_is_not_prepared_again() -> None:
-    model = ModelDeployment()
+def test_a_cancelled_turn_is_not_prepared_again(model: ModelDeployment) -> None:
     model.runner.refusing = "runs_max"
     entry = model.deliver(message_id=b"m")
     model.cancel(b"m")
@@ -197,8 +181,7 @@ def test_a_cancelled_turn_is_not_prepared_again() -> None:
     model.finish()
 
 
-def test_a_cancel_between_prepare_retries() -> None:
-    model = ModelDeployment()
+def test_a_cancel_between_prepare_retries(model: ModelDeployment) -> None:
     model.runner.refusing = "runs_max"
     entry = model.deliver(message_id=b"m")
     model.talk()
@@ -224,8 +207,7 @@ def test_a_result_whose_forget_was_lost_with_the_daemon_is_forgotten_later() -> 
     model.finish()
 
 
-def test_events_of_another_attempt_change_nothing() -> None:
-    model = ModelDeployment()
+def test_events_of_another_attempt_change_nothing(model: ModelDeployment) -> None:
     entry = stages.running(model)
     before = model.turn(entry)
     machine = model.driver.machine
@@ -240,8 +222,7 @@ def test_events_of_another_attempt_change_nothing() -> None:
     assert model.answers(entry) == [(Outcome.COMPLETED, "done")]
 
 
-def test_a_prepared_run_that_nobody_waits_for_is_killed() -> None:
-    model = ModelDeployment()
+def test_a_prepared_run_that_nobody_waits_for_is_killed(model: ModelDeployment) -> None:
     machine = model.driver.machine
     model.post(lambda: machine.on_prepared("scout.a2a.1.99-0", 1))
     model.driver.commit()
@@ -252,8 +233,7 @@ def test_a_prepared_run_that_nobody_waits_for_is_killed() -> None:
 # ---------------------------------------------------------------- never went
 
 
-def test_a_run_that_never_started_is_handed_over_again() -> None:
-    model = ModelDeployment()
+def test_a_run_that_never_started_is_handed_over_again(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     turn_id = model.turn(entry).id
     die(model)
@@ -282,8 +262,7 @@ def test_a_committed_start_that_never_started_does_not_count() -> None:
     assert model.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_unknown_before_the_start_is_certainly_not_run() -> None:
-    model = ModelDeployment()
+def test_unknown_before_the_start_is_certainly_not_run(model: ModelDeployment) -> None:
     model.lose_runner()
     model.tick()
     model.connect_runner()
@@ -300,8 +279,7 @@ def test_unknown_before_the_start_is_certainly_not_run() -> None:
     model.finish()
 
 
-def test_a_kill_that_nobody_asked_for_before_go() -> None:
-    model = ModelDeployment()
+def test_a_kill_that_nobody_asked_for_before_go(model: ModelDeployment) -> None:
     entry = stages.dispatched(model)
     turn = model.turn(entry)
     model.runner.events.clear()
@@ -329,8 +307,7 @@ def test_notify_tells_the_sender_and_starts_nothing_again() -> None:
     assert model.runner.went[turn.id] == 1
 
 
-def test_a_killed_run_that_nobody_cancelled_is_interrupted() -> None:
-    model = ModelDeployment()
+def test_a_killed_run_that_nobody_cancelled_is_interrupted(model: ModelDeployment) -> None:
     entry = stages.running(model)
     model.end_run(entry, "killed", b"")
     assert model.turn(entry).outcome is Outcome.INTERRUPTED

@@ -12,8 +12,7 @@ def test_it_passes_the_turn_that_an_answer_has_continued():
     assert model.runner.running == [model.turn(answer).id, model.turn(correction).id]
 
 
-def test_it_starts_no_program():
-    model = ModelDeployment()
+def test_it_starts_no_program(model: ModelDeployment):
     correction = model.deliver(b"not there", kind=b"steer")
     model.talk()
     assert model.turn(correction).outcome is Outcome.NOT_STEERED

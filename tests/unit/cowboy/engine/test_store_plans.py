@@ -5,12 +5,10 @@ as a large one.
 """
 
 import sqlite3
-from collections.abc import Iterator
 
 import pytest
 
 from corral.cowboy.engine.store import SQL
-from tests.unit.cowboy.engine.driver import open_database
 
 BY_ROW = "INTEGER PRIMARY KEY (rowid=?)"
 BY_ENTRY = "(source_id=? AND incarnation=? AND entry=?)"
@@ -29,13 +27,6 @@ BOUNDED = {
     "first_open": "INDEX turns_open (source_id=? AND incarnation=?)",
     "purge_turns": "INTEGER PRIMARY KEY (rowid>? AND rowid<?)",
 }
-
-
-@pytest.fixture
-def conn() -> Iterator[sqlite3.Connection]:
-    conn = open_database()
-    yield conn
-    conn.close()
 
 
 def plan(conn: sqlite3.Connection, statement: str) -> list[str]:

@@ -2,7 +2,6 @@
 
 import dataclasses
 import sqlite3
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -13,7 +12,6 @@ from corral.cowboy.domain import Ack, Kind, Outcome, Slot, State, message_key
 from corral.cowboy.engine.open_turns import Batch
 from corral.cowboy.engine.store import RowCounter, SourceLedger, turns_from_rows
 from corral.cowboy.turn import Guard, Turn
-from tests.unit.cowboy.engine.driver import open_database
 from tests.unit.cowboy.engine.samples import SOURCE, entry_id, turn
 
 NOW_MS = 1_700_000_000_000
@@ -50,21 +48,6 @@ def ended(number: int, **changes: Any) -> Turn:
         "content": None,
     }
     return replace(row(number), **(fate | changes))
-
-
-@pytest.fixture
-def conn() -> Iterator[sqlite3.Connection]:
-    conn = open_database()
-    yield conn
-    conn.close()
-
-
-@pytest.fixture
-def ledger(conn: sqlite3.Connection) -> SourceLedger:
-    ledger = SourceLedger(SOURCE, RowCounter())
-    ledger.bind(conn)
-    ledger.load_position()
-    return ledger
 
 
 def keep(ledger: SourceLedger, *turns: Turn) -> None:

@@ -1,14 +1,12 @@
 """The schema rejects invalid rows that a bug in cowboy might write."""
 
 import sqlite3
-from collections.abc import Iterator
 
 import pytest
 
 from corral.cowboy.engine.open_turns import Batch
-from corral.cowboy.engine.store import RowCounter, SourceLedger
-from tests.unit.cowboy.engine.driver import open_database
-from tests.unit.cowboy.engine.samples import SOURCE, entry_id, turn
+from corral.cowboy.engine.store import SourceLedger
+from tests.unit.cowboy.engine.samples import entry_id, turn
 
 IMPOSSIBLE = {
     "an unknown state": "state = 'sleeping'",
@@ -43,17 +41,10 @@ VALUES (9, 'a2a', 0, 0, zeroblob(16), zeroblob(16))
 """
 
 
-@pytest.fixture
-def conn() -> Iterator[sqlite3.Connection]:
-    """A ledger with two turns."""
-    conn = open_database()
-    ledger = SourceLedger(SOURCE, RowCounter())
-    ledger.bind(conn)
-    ledger.load_position()
+@pytest.fixture(autouse=True)
+def _two_turns(ledger: SourceLedger) -> None:
     second = turn(row=2, id="turn 2", entry=entry_id(2), identity=b"i" * 32)
     ledger.write_batch(Batch(1, created=[turn(content=b"x"), second]))
-    yield conn
-    conn.close()
 
 
 @pytest.mark.parametrize("change", list(IMPOSSIBLE.values()), ids=list(IMPOSSIBLE))

@@ -2,7 +2,6 @@
 
 import dataclasses
 import sqlite3
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -16,7 +15,6 @@ from corral.cowboy.engine import rows
 from corral.cowboy.engine.open_turns import Batch
 from corral.cowboy.engine.store import RowCounter, SourceLedger, open_ledger, turns_from_rows
 from corral.cowboy.turn import Guard, Turn
-from tests.unit.cowboy.engine.driver import open_database
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE, entry_id, turn
 
 NOW_MS = 1_700_000_000_000
@@ -79,21 +77,6 @@ END: dict[str, Any] = {
     "content": None,
     "body": None,
 }
-
-
-@pytest.fixture
-def conn() -> Iterator[sqlite3.Connection]:
-    conn = open_database()
-    yield conn
-    conn.close()
-
-
-@pytest.fixture
-def ledger(conn: sqlite3.Connection) -> SourceLedger:
-    ledger = SourceLedger(SOURCE, RowCounter())
-    ledger.bind(conn)
-    ledger.load_position()
-    return ledger
 
 
 def stored(conn: sqlite3.Connection) -> dict[str, Any]:

@@ -50,8 +50,7 @@ def test_open_turns_go_on_in_a_new_epoch(stage: Stage, ack: str, *, crash: bool)
     model.finish()
 
 
-def test_the_same_ids_in_a_new_stream_are_new_turns() -> None:
-    model = ModelDeployment()
+def test_the_same_ids_in_a_new_stream_are_new_turns(model: ModelDeployment) -> None:
     former = stages.running(model)
     empty_and_attach(model)
     fresh = model.deliver(channel=b"blue")
@@ -62,8 +61,7 @@ def test_the_same_ids_in_a_new_stream_are_new_turns() -> None:
     assert sorted(model.outcomes(fresh)) == [Outcome.COMPLETED] * 2
 
 
-def test_a_channel_keeps_its_order_across_epochs() -> None:
-    model = ModelDeployment()
+def test_a_channel_keeps_its_order_across_epochs(model: ModelDeployment) -> None:
     first = stages.running(model)
     stages.other(model)
     empty_and_attach(model)
@@ -108,8 +106,7 @@ def test_killed_after_the_new_epoch_was_committed_and_before_redis_knew() -> Non
     assert model.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_an_epoch_that_could_not_be_committed_is_begun_again() -> None:
-    model = ModelDeployment()
+def test_an_epoch_that_could_not_be_committed_is_begun_again(model: ModelDeployment) -> None:
     stages.running(model)
     model.empty_redis()
     driver = model.driver
@@ -121,8 +118,7 @@ def test_an_epoch_that_could_not_be_committed_is_begun_again() -> None:
     model.finish()
 
 
-def test_answers_that_were_lost_with_redis_are_added_again() -> None:
-    model = ModelDeployment()
+def test_answers_that_were_lost_with_redis_are_added_again(model: ModelDeployment) -> None:
     entry = stages.replying(model)
     model.lose_answer()
     model.redis.empty()
@@ -132,8 +128,7 @@ def test_answers_that_were_lost_with_redis_are_added_again() -> None:
     assert model.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_a_cancel_that_waits_goes_on_in_a_new_epoch() -> None:
-    model = ModelDeployment()
+def test_a_cancel_that_waits_goes_on_in_a_new_epoch(model: ModelDeployment) -> None:
     entry = stages.running(model)
     order = model.cancel(stages.TARGET_ID)
     empty_and_attach(model)

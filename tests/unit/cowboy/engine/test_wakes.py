@@ -7,19 +7,12 @@ from corral.cowboy.engine.machine import REFUSAL_RETRY_MS
 from corral.runner.protocol.messages import RunOutcome, RunPhase
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.deployment import ModelDeployment
+from tests.unit.cowboy.engine.stages import die
 
 
 def woken(policy: str = "notify") -> tuple[ModelDeployment, bytes]:
     model = ModelDeployment(runner="tamq", on_interrupt=policy)
     return model, stages.running(model)
-
-
-def die(model: ModelDeployment) -> None:
-    """The runner is killed and another one connects."""
-    model.lose_runner(dead=True)
-    model.connect_runner()
-    model.tick()
-    model.talk()
 
 
 def answer(model: ModelDeployment, entry: bytes, body: bytes = b"done") -> None:
