@@ -1,12 +1,12 @@
 """Run `nix flake` offline on a copy of the checkout, with the nixpkgs stub."""
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
 
 from tests.lint import repository
-from tests.nix.nix import MISSING, ROOT, SHIM, NixError, NixMissingError
+from tests.nix import nix
+from tests.nix.nix import MISSING, ROOT, SHIM, NixMissingError
 
 PARTS = (
     *("flake.nix", "flake.lock", "modules", "services", "examples", "python", "tests"),
@@ -48,18 +48,8 @@ def execute(folder: Path, root: Path, *arguments: str) -> subprocess.CompletedPr
     program = shutil.which("nix")
     if program is None:
         raise NixMissingError(MISSING)
-    done = subprocess.run(
-        [program, *_OPTIONS, "--store", str(root), *arguments],
-        cwd=folder,
-        env={"PATH": os.environ.get("PATH", os.defpath), "HOME": str(root)},
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        check=False,
-    )
-    if done.returncode != 0:
-        raise NixError(done.stderr)
-    return done
+    argv = [program, *_OPTIONS, "--store", str(root), *arguments]
+    return nix.execute(argv, root, TIMEOUT_S, cwd=folder)
 
 
 def check(folder: Path, root: Path, nixpkgs: Path = SHIM) -> None:

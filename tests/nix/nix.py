@@ -59,25 +59,37 @@ def evaluate(
 ) -> Any:
     """The value of an expression, strictly evaluated. Raises NixError."""
     with tempfile.TemporaryDirectory(prefix="corral-nix-") as home:
-        done = subprocess.run(
-            _argv(expression, readable),
-            cwd=cwd,
-            env={"PATH": os.environ.get("PATH", os.defpath), "HOME": home, **(environment or {})},
-            capture_output=True,
-            text=True,
-            timeout=CHECKOUT_TIMEOUT_S if os.environ.get("NIXPKGS") else TIMEOUT_S,
-            check=False,
-        )
+        timeout_s = CHECKOUT_TIMEOUT_S if os.environ.get("NIXPKGS") else TIMEOUT_S
+        options = ["--store", "dummy://", "--option", "restrict-eval", "true"]
+        for folder in readable:
+            options += ["-I", f"corral={folder}"]
+        return instantiate(expression, options, home, timeout_s, cwd=cwd, environment=environment)
+
+
+def instantiate(
+    expression: str, options: Sequence[str], home: Path | str, timeout_s: float, **more: Any
+) -> Any:
+    """Evaluate strictly, with only these options. `more` is for `execute`. Raises NixError."""
+    argv = [program(), *options, "--eval", "--strict", "--json", "--expr", expression]
+    return json.loads(execute(argv, home, timeout_s, **more).stdout)
+
+
+def execute(
+    argv: Sequence[str],
+    home: Path | str,
+    timeout_s: float,
+    *,
+    cwd: Path | None = None,
+    environment: dict[str, str] | None = None,
+) -> subprocess.CompletedProcess[str]:
+    """Run one of Nix's programs in a clean environment. Raises NixError."""
+    env = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(home), **(environment or {})}
+    done = subprocess.run(
+        argv, cwd=cwd, env=env, capture_output=True, text=True, timeout=timeout_s, check=False
+    )
     if done.returncode != 0:
         raise NixError(done.stderr)
-    return json.loads(done.stdout)
-
-
-def _argv(expression: str, readable: Sequence[Path]) -> list[str]:
-    options = ["--store", "dummy://", "--option", "restrict-eval", "true"]
-    for folder in readable:
-        options += ["-I", f"corral={folder}"]
-    return [program(), *options, "--eval", "--strict", "--json", "--expr", expression]
+    return done
 
 
 def thrown(stderr: str) -> str:

@@ -12,7 +12,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -85,21 +84,7 @@ def compare(nixpkgs: Path) -> dict[str, Any]:
     """What `real.nix` says. Raises NixError."""
     with tempfile.TemporaryDirectory(prefix="corral-real-") as root:
         expression = f"import {COMPARE} {{ shim = {nix.SHIM}; real = {nixpkgs}; }}"
-        done = subprocess.run(
-            [
-                *(nix.program(), "--store", root, "--read-write-mode", "--eval", "--strict"),
-                *("--json", "--expr", expression),
-            ],
-            env={"PATH": os.environ.get("PATH", os.defpath), "HOME": root},
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-            check=False,
-        )
-    if done.returncode != 0:
-        raise nix.NixError(done.stderr)
-    value: dict[str, Any] = json.loads(done.stdout)
-    return value
+        return nix.instantiate(expression, ["--store", root, "--read-write-mode"], root, TIMEOUT_S)
 
 
 def host(path: Path, nixpkgs: Path) -> Iterator[str]:

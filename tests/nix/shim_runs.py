@@ -2,9 +2,7 @@
 
 import functools
 import json
-import os
 import re
-import subprocess
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -20,20 +18,8 @@ def evaluate(lib: Path, file: str, select: str) -> Any:
     """What `select` makes of `cases`, those of a file. Raises NixError."""
     cases = f"import {CASES / file} {{ lib = import {lib}; }}"
     with tempfile.TemporaryDirectory(prefix="corral-shim-") as home:
-        done = subprocess.run(
-            [
-                *(nix.program(), "--store", "dummy://", "--eval", "--strict", "--json"),
-                *("--expr", f"let cases = {cases}; in {select}"),
-            ],
-            env={"PATH": os.environ.get("PATH", os.defpath), "HOME": home},
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-            check=False,
-        )
-    if done.returncode != 0:
-        raise nix.NixError(done.stderr)
-    return json.loads(done.stdout)
+        expression = f"let cases = {cases}; in {select}"
+        return nix.instantiate(expression, ["--store", "dummy://"], home, TIMEOUT_S)
 
 
 def names(file: str) -> list[str]:

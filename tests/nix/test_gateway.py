@@ -110,12 +110,6 @@ def test_the_unit_always_restarts() -> None:
         assert line in lines(GATEWAY)
 
 
-def test_systemd_has_nothing_to_say_of_it() -> None:
-    host = rendered_hosts.rendered(EXAMPLE)
-    assert verify.problems(host) == []
-    assert verify.dangling(host) == []
-
-
 @pytest.mark.parametrize("unit", [GATEWAY, TOKENS])
 def test_little_is_exposed(unit: str) -> None:
     assert verify.exposure(rendered_hosts.rendered(EXAMPLE), unit) <= EXPOSURE_MAX

@@ -1,7 +1,5 @@
 """Each invalid topology is rejected with the option's path, and similar valid ones are accepted."""
 
-from typing import Any
-
 import pytest
 
 from tests.nix import nix, refused_names, refused_together, refused_values, topologies
@@ -24,11 +22,6 @@ def test_refused_with_the_path(case: topologies.Refusal) -> None:
     with pytest.raises(nix.NixError) as refused:
         nix.render(case.topology)
     assert refused.value.message == case.message
-
-
-def agents_of(topology: str) -> dict[str, Any]:
-    found: dict[str, Any] = nix.render(topology)["agents"]
-    return found
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,5 @@
 """Evaluate a host module with Nix and collect its installed files as a `Rendered`."""
 
-import json
-import os
-import subprocess
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -80,21 +77,7 @@ def evaluate(
     overlays = f"(import {OVERLAY})" if OVERLAY.exists() else ""
     arguments = f"nixpkgs = {nixpkgs}; modules = [ {listed} ]; overlays = [ {overlays} ];"
     expression = f"import {HOST} {{ {arguments} }}"
-    done = subprocess.run(
-        [
-            *(nix.program(), "--store", str(root), "--read-write-mode"),
-            *("--eval", "--strict", "--json", "--expr", expression),
-        ],
-        env={"PATH": os.environ.get("PATH", os.defpath), "HOME": str(root)},
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        check=False,
-    )
-    if done.returncode != 0:
-        raise nix.NixError(done.stderr)
-    value: dict[str, Any] = json.loads(done.stdout)
-    return value
+    return nix.instantiate(expression, ["--store", str(root), "--read-write-mode"], root, TIMEOUT_S)
 
 
 def _name(path: Path) -> str:
