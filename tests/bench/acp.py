@@ -1,6 +1,5 @@
 """Compare a warm ACP turn, from inbox to outbox, with the same turn by a direct SDK client."""
 
-import argparse
 import asyncio
 import contextlib
 import statistics
@@ -13,7 +12,7 @@ import acp
 from acp.schema import TextContentBlock
 
 from tests.bench.figures import compare_series
-from tests.bench.report import Bounds, finish, judged, show_bounds
+from tests.bench.report import Bounds, finish, judged, make_parser, show_bounds
 from tests.contract.agents import confine_runner, house_with, scripted
 from tests.harness.agents.lab import AGENTS, AgentLab
 
@@ -87,13 +86,11 @@ def show(figures):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="./corral bench acp", description=__doc__)
+    parser = make_parser("acp", __doc__)
     kinds = parser.add_mutually_exclusive_group()  # a sandbox cannot enter the real agents' lab
     kinds.add_argument("--sandbox", action="store_true", help="confine the agent behind cowboy")
     kinds.add_argument("--agent", choices=AGENTS, help="default: the scripted SDK agent")
     parser.add_argument("--quick", action="store_true", help="10 turns instead of 50")
-    parser.add_argument("--check", action="store_true", help="exit 1 above the target ratio")
-    parser.add_argument("--json", action="store_true")
     given = parser.parse_args()
     with contextlib.ExitStack() as stack:
         if given.agent:

@@ -4,7 +4,6 @@ It compares one agent with ten, after each has replied once. Synapse and the age
 are not counted. Exit status: 0; 1 if `--check` finds a result past its limit.
 """
 
-import argparse
 import asyncio
 import shutil
 import sys
@@ -18,7 +17,7 @@ from corral.local.servers import wait
 from corral.local.stack.topology import passable_base
 from tests.bench.end_to_end import read_pss_kib
 from tests.bench.idle import SETTLE_S, read_each
-from tests.bench.report import Bounds, finish, judged, listed, show_bounds
+from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
 from tests.contract.agents import scripted
 from tests.contract.local.kit import Shell
 
@@ -79,12 +78,10 @@ def show(figures):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="./corral bench agents", allow_abbrev=False)
+    parser = make_parser("agents")
     parser.add_argument(
         "--quick", action="store_true", help="only ACP agents, three instead of ten"
     )
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if options.quick:
         # A kind takes two minutes, because both of its deployments must settle.

@@ -3,7 +3,6 @@
 `corral status` is compared with that of an earlier commit, each on its own `corral up --bridge`.
 """
 
-import argparse
 import asyncio
 import contextlib
 import resource
@@ -18,7 +17,7 @@ import asyncpg
 from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.bridge.stand import SQL, BridgeStand
 from tests.bench.figures import take_series_median
-from tests.bench.report import finish, judged, note_doubt
+from tests.bench.report import finish, judged, make_parser, note_doubt
 from tests.contract.local.kit import Shell
 from tests.lint.repository import ROOT
 
@@ -98,13 +97,11 @@ def show(figures):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="./corral bench console", description=__doc__)
+    parser = make_parser("console", __doc__)
     parser.add_argument("--only", choices=["pages", "status"])
     parser.add_argument("--jobs", type=int, default=100_000, help="in the large ledger")
     parser.add_argument("--against", default=BEFORE_STATUS, metavar="COMMIT")
     parser.add_argument("--quick", action="store_true", help="run fewer rounds")
-    parser.add_argument("--check", action="store_true", help="exit with 1 if a limit is exceeded")
-    parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     rounds, measured = 3 if options.quick else 9, {}
     if options.only != "status":

@@ -40,7 +40,7 @@ from tests.bench.bridge import echo_bot
 from tests.bench.bridge.rooms import Stack
 from tests.bench.figures import compare_series, disk, parse_options, percentiles
 from tests.bench.process import Process
-from tests.bench.report import Bounds, finish, judged, listed, show_bounds, show_disk
+from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds, show_disk
 
 AGENT = "scout"
 BARE = "the same with a bare echo bot"
@@ -254,11 +254,9 @@ def show(figures: Mapping[str, Any]) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="./corral bench end-to-end", allow_abbrev=False)
+    parser = make_parser("end-to-end")
     parser.add_argument("--mentions", type=int, default=100, help="one at a time")
     parser.add_argument("--account", action="store_true", help="use ordinary Matrix accounts")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     options = parse_options(parser, arguments, QUICK)
     if options.mentions < 2:
         parser.error("--mentions is too small")

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from tests.bench.inbound.contenders import Contender
 from tests.bench.stand import CHANNELS, Stand, milliseconds, usage
@@ -45,6 +45,20 @@ def take_median(rounds: Iterable[float]) -> Figure:
     """Return the median of one value per round. Arithmetic on the result drops the rounds."""
     values = list(rounds)
     return Figure(statistics.median(values), values)
+
+
+def take_medians(rounds: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the median of each figure, by contender and size of run."""
+    return {
+        name: {
+            size: {
+                figure: statistics.median(found[name][size][figure] for found in rounds)
+                for figure in run
+            }
+            for size, run in runs.items()
+        }
+        for name, runs in rounds[0].items()
+    }
 
 
 def take_series_median(samples: Sequence[float]) -> Figure:

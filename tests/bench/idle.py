@@ -4,7 +4,6 @@ It answers one message and settles. Then every process but Synapse is measured. 
 `--check` finds a result past its limit.
 """
 
-import argparse
 import asyncio
 import shutil
 import sys
@@ -16,7 +15,7 @@ from corral.local.servers import wait
 from corral.local.stack.topology import passable_base
 from tests.bench.end_to_end import read_pss_kib
 from tests.bench.process import read_cpu_s
-from tests.bench.report import Bounds, finish, judged, listed, show_bounds
+from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
 from tests.contract.local.kit import Shell
 
 SETTLE_S = 40.0  # the bridge closes idle database connections after 30 s
@@ -61,10 +60,8 @@ def show(figures: Mapping[str, Any]) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="./corral bench idle", allow_abbrev=False)
+    parser = make_parser("idle")
     parser.add_argument("--quick", action="store_true", help="measure for 30 s instead of 120")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     figures = measure(30.0 if options.quick else 120.0)
     figures["bounds"] = judged(figures, BOUNDS)

@@ -1,6 +1,5 @@
 """Compare an isolated sandbox with a plain one: its start, first token, download and push."""
 
-import argparse
 import json
 import os
 import subprocess
@@ -15,7 +14,7 @@ from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.sandbox.confinement import Grant, Sandbox, SandboxPlan
 from tests.bench.figures import take_median
 from tests.bench.pushes import measure_pushes
-from tests.bench.report import Bounds, finish, judged, listed, show_bounds
+from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
 
 BOUNDS: Bounds = {
     "start, s more": (("more", "start_s"), 0.3, 0.3, False),
@@ -110,10 +109,8 @@ def show(figures):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="./corral bench isolation", description=__doc__)
+    parser = make_parser("isolation", __doc__)
     parser.add_argument("--quick", action="store_true", help="7 rounds instead of 21")
-    parser.add_argument("--check", action="store_true", help="exit 1 past a limit")
-    parser.add_argument("--json", action="store_true")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         figures = measure(7 if given.quick else 21, Path(folder, "home"))

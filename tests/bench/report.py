@@ -76,6 +76,16 @@ def note_doubt(value: float, limit: float | None = None) -> str:
     return f" ({doubt})" if doubt else ""
 
 
+def make_parser(name: str, description: str | None = None) -> argparse.ArgumentParser:
+    """Return the parser of `./corral bench NAME`, with the options that `finish` reads."""
+    parser = argparse.ArgumentParser(
+        prog=f"./corral bench {name}", description=description, allow_abbrev=False
+    )
+    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
+    parser.add_argument("--json", action="store_true")
+    return parser
+
+
 def finish(
     asked: argparse.Namespace, figures: dict[str, Any], show: Callable[[Mapping[str, Any]], None]
 ) -> int:

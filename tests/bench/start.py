@@ -6,7 +6,6 @@ and a first round that compiles the code is not counted. Exit status: 0; 1 if `-
 result past its limit.
 """
 
-import argparse
 import json
 import shutil
 import sys
@@ -19,7 +18,7 @@ from typing import Any
 from corral.local.servers import synapse
 from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.figures import take_median
-from tests.bench.report import Bounds, finish, judged, listed, show_bounds
+from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
 from tests.contract.compat.releases import extract_release
 from tests.contract.local.kit import Shell
 
@@ -109,10 +108,8 @@ def show(figures: Mapping[str, Any]) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="./corral bench start", allow_abbrev=False)
+    parser = make_parser("start")
     parser.add_argument("--quick", action="store_true", help="3 restarts instead of 9")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     figures = measure(restarts=3, statuses=5) if options.quick else measure(restarts=9, statuses=15)
     figures["bounds"] = judged(figures, BOUNDS)

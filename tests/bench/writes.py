@@ -5,7 +5,6 @@ PostgreSQL. `--quick` is shorter than one, so it reports a sample and no daily f
 0; 1 if `--check` finds a result past its limit.
 """
 
-import argparse
 import asyncio
 import shutil
 import sys
@@ -19,7 +18,7 @@ from corral.core.sqlfiles import load_sql
 from corral.local.servers import wait
 from corral.local.stack.topology import passable_base
 from tests.bench import idle
-from tests.bench.report import Bounds, finish, judged, listed, show_bounds
+from tests.bench.report import Bounds, finish, judged, listed, make_parser, show_bounds
 from tests.contract.local.kit import Shell
 
 SQL = load_sql("tests.bench", "writes.sql")
@@ -123,10 +122,8 @@ def show(figures: Mapping[str, Any]) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="./corral bench writes", allow_abbrev=False)
+    parser = make_parser("writes")
     parser.add_argument("--quick", action="store_true", help="sample 30 s; no daily figures")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     figures = measure(quick=options.quick)
     figures["bounds"] = judged(figures, BOUNDS)

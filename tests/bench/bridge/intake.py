@@ -30,7 +30,7 @@ from tests.bench.bridge.stand import (
     body,
     event,
 )
-from tests.bench.figures import take_median
+from tests.bench.figures import take_median, take_medians
 from tests.bench.process import Process
 
 SIZES = (1, 100)  # events of a transaction
@@ -208,7 +208,7 @@ async def throughput(
     if counts["denied"] or counts["jobs"] - before != sent:
         raise UnavailableError(f"{sent} mentions were acknowledged, the ledger has {counts}")
     return {
-        "contenders": middle(found),
+        "contenders": take_medians(found),
         "ratios": ratios(found),
         "peak_bytes": stand.bridge.usage().peak_bytes,
     }
@@ -219,20 +219,6 @@ def told(found: dict[str, dict[str, dict[str, float]]]) -> str:
         f"{name} " + ", ".join(f"{run['transactions_per_s']:,.0f}" for run in runs.values())
         for name, runs in found.items()
     )
-
-
-def middle(rounds: Rounds) -> dict[str, dict[str, dict[str, float]]]:
-    """Of each figure, by contender and size."""
-    return {
-        name: {
-            size: {
-                figure: statistics.median(found[name][size][figure] for found in rounds)
-                for figure in run
-            }
-            for size, run in runs.items()
-        }
-        for name, runs in rounds[0].items()
-    }
 
 
 def ratios(rounds: Rounds) -> dict[str, float]:

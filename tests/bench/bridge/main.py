@@ -20,13 +20,13 @@ from tests.bench.bridge import encryption, growth, intake, jobs, report, rooms, 
 from tests.bench.bridge.stand import BridgeStand
 from tests.bench.figures import disk, parse_options
 from tests.bench.inbound.main import Progress
-from tests.bench.report import finish
+from tests.bench.report import finish, make_parser
 
 QUICK = {"transactions": 600, "rounds": 3, "kills": 5}
 
 
 def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="./corral bench bridge", allow_abbrev=False)
+    parser = make_parser("bridge")
     parser.add_argument(
         "--transactions", type=int, default=2_000, help="of one event, per run (of 100: a tenth)"
     )
@@ -36,8 +36,6 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--schedules", type=int, default=10_000)
     parser.add_argument("--alone", type=int, default=20, help="mentions one at a time")
     parser.add_argument("--no-synapse", action="store_true", help="without the load in rooms")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     found = parse_options(parser, arguments, QUICK)
     least = {"transactions": 100, "rounds": 1, "kills": 1, "jobs": 100, "alone": 2, "schedules": 50}
     for name, bound in least.items():

@@ -4,7 +4,6 @@ The homeserver and the agent are stubs. Exit status: 0; 1 if `--check` finds a r
 limit.
 """
 
-import argparse
 import asyncio
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -15,7 +14,7 @@ from corral.local.servers import wait
 from tests.bench.bridge.jobs import WORK_S
 from tests.bench.bridge.stand import SQL, BridgeStand, Line, body, event
 from tests.bench.inbound.main import Progress
-from tests.bench.report import MIB, Bounds, finish, judged, show_bounds
+from tests.bench.report import MIB, Bounds, finish, judged, make_parser, show_bounds
 
 BATCH_JOBS = 200
 TRANSACTION_EVENTS = 10
@@ -71,10 +70,8 @@ def show(figures: Mapping[str, Any]) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="./corral bench memory", allow_abbrev=False)
+    parser = make_parser("memory")
     parser.add_argument("--quick", action="store_true", help="run 3,000 jobs instead of 50,000")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     figures = asyncio.run(measure(3_000 if options.quick else 50_000, Progress()))
     if options.quick:

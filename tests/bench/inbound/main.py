@@ -20,7 +20,7 @@ from corral.core.errors import CorralError
 from tests.bench.figures import Run, disk, fresh_backlog, parse_options, take_median
 from tests.bench.inbound import exec_agent, growth, pace
 from tests.bench.inbound.contenders import BARE, COWBOY, FASTSTREAM, NAIVE, OWN, PEERS, TASKIQ
-from tests.bench.report import finish, judge, show
+from tests.bench.report import finish, judge, make_parser, show
 
 SLOW_SHARE = 5  # the slow ones get a fifth of the messages
 EXEC_SHARE = 50  # an `exec` agent gets a fiftieth
@@ -32,7 +32,7 @@ QUICK = {"messages": 10_000, "rounds": 3, "kills": 5}
 
 
 def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="./corral bench inbound", allow_abbrev=False)
+    parser = make_parser("inbound")
     parser.add_argument(
         "--messages", type=int, default=20_000, help="per run (the slow ones: a fifth)"
     )
@@ -41,8 +41,6 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--pace", type=int, default=500, help="messages per second")
     parser.add_argument("--turns", type=int, default=1_000_000, help="in the large ledger")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     found = parse_options(parser, arguments, QUICK)
     for name in ("messages", "rounds", "kills", "pace", "turns"):
         if getattr(found, name) < (100 if name == "messages" else 1):

@@ -23,10 +23,10 @@ from typing import Any
 from corral.core.errors import CorralError, UnavailableError
 from corral.local.servers.wait import until
 from corral.local.stack.topology import base_environment
-from tests.bench.figures import disk, parse_options, take_median
+from tests.bench.figures import disk, parse_options, take_median, take_medians
 from tests.bench.inbound.contenders import peers_python
 from tests.bench.inbound.main import OTHER_ROUNDS_MAX, Progress
-from tests.bench.report import finish
+from tests.bench.report import finish, make_parser
 from tests.bench.tamq import growth, report
 from tests.bench.tamq.stand import START_S, BareStand, TamqStand
 
@@ -38,15 +38,13 @@ QUICK = {"operations": 5_000, "rounds": 5, "kills": 5}
 
 
 def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="./corral bench tamq", allow_abbrev=False)
+    parser = make_parser("tamq")
     parser.add_argument(
         "--operations", type=int, default=10_000, help="per run of 64 clients (fewer: a part)"
     )
     parser.add_argument("--rounds", type=int, default=15)
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--messages", type=int, default=1_000_000, help="in the large queue")
-    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
-    parser.add_argument("--json", action="store_true")
     found = parse_options(parser, arguments, QUICK)
     for name in ("operations", "rounds", "kills", "messages"):
         if getattr(found, name) < (100 if name == "operations" else 1):
@@ -96,21 +94,7 @@ def throughput(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
                 for name, runs in found.items()
             )
         )
-    return {"contenders": middle(rounds), "ratios": ratios(rounds)}
-
-
-def middle(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Of each figure, by contender and number of clients."""
-    return {
-        name: {
-            clients: {
-                figure: statistics.median(found[name][clients][figure] for found in rounds)
-                for figure in run
-            }
-            for clients, run in runs.items()
-        }
-        for name, runs in rounds[0].items()
-    }
+    return {"contenders": take_medians(rounds), "ratios": ratios(rounds)}
 
 
 def ratios(rounds: Sequence[dict[str, Any]]) -> dict[str, float]:

@@ -9,6 +9,7 @@ from corral.bridge.incoming import Mention
 from corral.bridge.intake import events
 from corral.local.servers.matrix_client import shown
 from tests.bench.bridge import intake, jobs, main, report, rooms, stand
+from tests.bench.figures import take_medians
 from tests.bench.report import MIB
 
 
@@ -37,7 +38,7 @@ def figures(**changes: Any) -> dict[str, Any]:
         "load_after": 2.0,
         "disk": {"append_and_fsync_per_s": 5000.0, "sqlite_full_commits_per_s": 2500.0},
         "throughput": {
-            "contenders": intake.middle(rounds()), "ratios": intake.ratios(rounds()),
+            "contenders": take_medians(rounds()), "ratios": intake.ratios(rounds()),
             "peak_bytes": 90 * MIB,
         },
         "when_full": {"idle": 70 * MIB, "resident": 80 * MIB, "peak": 90 * MIB},

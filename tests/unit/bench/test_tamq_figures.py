@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from tests.bench.figures import take_medians
 from tests.bench.tamq import main, report
 from tests.bench.tamq.load import Load
 
@@ -35,7 +36,7 @@ def figures(**changes: Any) -> dict[str, Any]:
         "load_before": 1.0,
         "load_after": 2.0,
         "disk": {"append_and_fsync_per_s": 5000.0, "sqlite_full_commits_per_s": 2500.0},
-        "throughput": {"contenders": main.middle(rounds()), "ratios": main.ratios(rounds())},
+        "throughput": {"contenders": take_medians(rounds()), "ratios": main.ratios(rounds())},
         "after_a_kill_s": {"median": 0.7, "max": 0.9, "cpu_median": 0.5},
         "growth": {
             "messages": 10, "file_mib": 1.0, "send_ratio": 1.1, "send_ratio_of_time": 1.0,
