@@ -6,9 +6,7 @@ from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
 
-from tests.harness.listener import Listener
-
-CHUNK_BYTES = 1 << 16
+from tests.harness.listener import CHUNK_BYTES, Ends, Pumps, Relay
 
 
 class Cut(StrEnum):
@@ -21,7 +19,7 @@ class Cut(StrEnum):
     HOLD = "hold"  # nothing is passed on until `release`, even when the client has gone
 
 
-class Proxy(Listener):
+class Proxy(Relay):
     """Listens at `path`, connects to `server`. One rule at a time, for the next `times` matches."""
 
     def __init__(self, server: Path, path: Path) -> None:
@@ -54,17 +52,12 @@ class Proxy(Listener):
         self._held.clear()
         return answers
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        to_server: asyncio.StreamWriter | None = None
-        try:
-            from_server, to_server = await asyncio.open_unix_connection(str(self._server))
-            await Link(self._judge, (reader, writer), (from_server, to_server)).run()
-        except OSError:
-            pass  # the server is not there: the client sees its connection end
-        finally:
-            for end in (writer, to_server):
-                if end is not None:
-                    end.transport.abort()
+    async def _connect(self) -> Ends:
+        return await asyncio.open_unix_connection(str(self._server))
+
+    def _pump(self, client: Ends, server: Ends) -> Pumps:
+        link = Link(self._judge, client, server)
+        return link.requests(), link.replies()
 
     def _judge(self, link: "Link", data: bytes) -> Cut | None:
         if self._times <= 0 or self._needle is None or self._needle not in data:
@@ -76,7 +69,6 @@ class Proxy(Listener):
         return self._cut
 
 
-Ends = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 Judge = Callable[["Link", bytes], Cut | None]
 
 
@@ -91,17 +83,7 @@ class Link:
         self._over = asyncio.Event()
         self._answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
-    async def run(self) -> None:
-        """Passes bytes on until one side ends or a cut ends it."""
-        pumps = [asyncio.ensure_future(self._requests()), asyncio.ensure_future(self._replies())]
-        try:
-            await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for pump in pumps:
-                pump.cancel()
-            await asyncio.gather(*pumps, return_exceptions=True)
-
-    async def _requests(self) -> None:
+    async def requests(self) -> None:
         with suppress(OSError):
             while data := await self._client[0].read(CHUNK_BYTES):
                 cut = self._reply = self._judge(self, data)
@@ -116,7 +98,7 @@ class Link:
                 if cut is Cut.TORN:
                     return
 
-    async def _replies(self) -> None:
+    async def replies(self) -> None:
         with suppress(OSError):
             while data := await self._server[0].read(CHUNK_BYTES):
                 if self._reply is Cut.HOLD:

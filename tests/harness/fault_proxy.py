@@ -11,9 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from tests.harness.listener import Listener
-
-CHUNK_BYTES = 1 << 16
+from tests.harness.listener import CHUNK_BYTES, Ends, Pumps, Relay
 
 
 class Fault(StrEnum):
@@ -42,13 +40,13 @@ class Place:
     path: Path | None = None
     port: int = 0
 
-    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def connect(self) -> Ends:
         if self.path is not None:
             return await asyncio.open_unix_connection(str(self.path))
         return await asyncio.open_connection("127.0.0.1", self.port)
 
 
-class FaultProxy(Listener):
+class FaultProxy(Relay):
     """`async with FaultProxy(Place(path=server), Place(path=here)) as proxy`.
 
     If `here` is `Place()`, the proxy listens on a free port, `proxy.port`.
@@ -86,17 +84,12 @@ class FaultProxy(Listener):
         self.connections += 1
         super()._accept(reader, writer)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        ends = [writer]
-        try:
-            from_server, to_server = await self._server.connect()
-            ends.append(to_server)
-            await _Link(self._judge, self._released).run((reader, writer), (from_server, to_server))
-        except OSError:
-            pass  # one side disconnected; the other sees its connection close
-        finally:
-            for end in ends:
-                end.transport.abort()
+    async def _connect(self) -> Ends:
+        return await self._server.connect()
+
+    def _pump(self, client: Ends, server: Ends) -> Pumps:
+        link = _Link(self._judge, self._released)
+        return link.requests(client[0], server[1]), link.answers(server[0], client[1])
 
     def _judge(self, data: bytes) -> Rule | None:
         self.client_bytes += len(data)
@@ -105,9 +98,6 @@ class FaultProxy(Listener):
                 rule.hits += 1
                 return rule
         return None
-
-
-Ends = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class _Link:
@@ -119,19 +109,7 @@ class _Link:
         self._rule: Rule | None = None
         self._answered = 0
 
-    async def run(self, client: Ends, server: Ends) -> None:
-        pumps = [
-            asyncio.ensure_future(self._requests(client[0], server[1])),
-            asyncio.ensure_future(self._answers(server[0], client[1])),
-        ]
-        try:
-            await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for pump in pumps:
-                pump.cancel()
-            await asyncio.gather(*pumps, return_exceptions=True)
-
-    async def _requests(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def requests(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(CHUNK_BYTES):
             self._rule = self._rule or self._judge(data)
             if self._rule and self._rule.fault is Fault.CUT_REQUEST:
@@ -143,7 +121,7 @@ class _Link:
             writer.write(data)
             await writer.drain()
 
-    async def _answers(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def answers(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(CHUNK_BYTES):
             fault = self._rule.fault if self._rule else None
             if fault is Fault.DROP_ANSWER:

@@ -9,13 +9,12 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from tests.harness.listener import Listener
+from tests.harness.listener import CHUNK_BYTES, Ends, Pumps, Relay
 
-CHUNK_BYTES = 1 << 16
 READY = b"Z\x00\x00\x00\x05"
 
 
-class PgProxy(Listener):
+class PgProxy(Relay):
     """Listens in `folder` under PostgreSQL's own socket name; one rule at a time."""
 
     def __init__(self, server: Path, folder: Path) -> None:
@@ -49,23 +48,12 @@ class PgProxy(Listener):
         self.cuts += not self._at_commit
         return not self._at_commit
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        to_server: asyncio.StreamWriter | None = None
-        try:
-            from_server, to_server = await asyncio.open_unix_connection(str(self._server))
-            link = _Link(self, reader, to_server)
-            replies = asyncio.ensure_future(_replies(link, from_server, writer))
-            requests = asyncio.ensure_future(link.requests())
-            await asyncio.wait([replies, requests], return_when=asyncio.FIRST_COMPLETED)
-            for one in (replies, requests):
-                one.cancel()
-            await asyncio.gather(replies, requests, return_exceptions=True)
-        except OSError:
-            pass  # the server is unavailable
-        finally:
-            for end in (writer, to_server):
-                if end is not None:
-                    end.transport.abort()
+    async def _connect(self) -> Ends:
+        return await asyncio.open_unix_connection(str(self._server))
+
+    def _pump(self, client: Ends, server: Ends) -> Pumps:
+        link = _Link(self, client[0], server[1])
+        return link.requests(), _replies(link, server[0], client[1])
 
 
 class _Link:
