@@ -12,7 +12,6 @@ import sqlite3
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -41,6 +40,7 @@ from tests.contract.streams import (
     only_answer,
 )
 from tests.harness.armed import read_hits
+from tests.harness.commands import Ended, run_command
 from tests.harness.fork_server import shared_server
 from tests.harness.inbound.trial import QUICK, Trial, launch_for
 
@@ -53,7 +53,6 @@ __all__ = [
     "TIMEOUT_S",
     "Answer",
     "Backend",
-    "Ended",
     "House",
     "each_completed",
     "only_answer",
@@ -64,18 +63,6 @@ T = TypeVar("T")
 TIMEOUT_S = 20.0
 LOG_TAIL_BYTES = 4_000
 CAT: Mapping[str, object] = {"kind": "exec", "command": ["/bin/cat"], "turn_timeout_s": 60}
-
-
-@dataclass(frozen=True)
-class Ended:
-    """A command that has ended: exit status, standard output and standard error."""
-
-    status: int
-    out: str
-    err: str
-
-    def json(self) -> Any:
-        return json.loads(self.out)
 
 
 class House(Streams):
@@ -189,7 +176,7 @@ class House(Streams):
         identity: str = f"agent-{AGENT}",
         stdin: bytes = b"",
         environment: Mapping[str, str] | None = None,
-    ) -> "Ended":
+    ) -> Ended:
         """Runs the command line to its end, as an operator would, with an identity's credential.
 
         `environment` is laid over what it would be.
@@ -200,22 +187,10 @@ class House(Streams):
         credential = self.topology.rendered["identities"][identity]["credential"]
         environment["COWBOY_REDIS_PASSWORD_FILE"] = str(self.topology.credential_file(credential))
         environment |= laid_over
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "corral.cowboy.main", *arguments),
-            cwd=self.base,
-            env=environment,
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
+        argv = (sys.executable, "-m", "corral.cowboy.main", *arguments)
+        return await run_command(
+            *argv, stdin=stdin, timeout_s=TIMEOUT_S, cwd=self.base, env=environment
         )
-        try:
-            async with asyncio.timeout(TIMEOUT_S):
-                out, err = await process.communicate(stdin)
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
-        return Ended(process.returncode or 0, out.decode(), err.decode())
 
     def settings(
         self, socket: Path | None = None, metrics_dir: Path | None = None

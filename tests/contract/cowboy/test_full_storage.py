@@ -19,6 +19,7 @@ from corral.demo.checker.ledger import copy_ledger
 from corral.local.agents.scripted import prompt_for
 from corral.local.stack.cowboy import DAEMON, RUNNER, plain_launch
 from tests.contract.kit import AGENT, TIMEOUT_S, Backend, House, each_completed
+from tests.harness.commands import run_command
 
 DISK_BYTES = 16 << 20
 LOG_MAX_BYTES = 1 << 15
@@ -188,18 +189,11 @@ async def test_a_start_without_space_says_so_and_ends(one_backend: Backend) -> N
     async with House(one_backend, only=("echo",)) as house:
         environment = house.topology.environment(AGENT, redis=True)
         command = [*plain_launch(AGENT)(DAEMON, 0)]
-        process = await asyncio.create_subprocess_exec(
-            *("sh", "-c", 'ulimit -f 1; exec "$@"', "sh", *command),
-            cwd=house.base,
-            env=environment,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-        )
-        async with asyncio.timeout(TIMEOUT_S):
-            _, err = await process.communicate()
-        assert process.returncode == 74
-        assert b"ledger.db" in err
-        assert b"full" in err  # what to look at
+        argv = ("sh", "-c", 'ulimit -f 1; exec "$@"', "sh", *command)
+        ended = await run_command(*argv, timeout_s=TIMEOUT_S, cwd=house.base, env=environment)
+        assert ended.status == 74
+        assert "ledger.db" in ended.err
+        assert "full" in ended.err  # what to look at
         house.topology.ledger(AGENT).unlink(missing_ok=True)
         async with house.inside():  # the control: with space it starts
             entry = await house.send("echo", "hello")

@@ -25,6 +25,7 @@ from corral.local.stack.cowboy import REDIS
 from corral.local.stack.topology import base_environment
 from tests.contract.kit import AGENT, CAT, House
 from tests.contract.streams import Backend
+from tests.harness.commands import run_command
 
 SOURCE = "echo"
 WAIT_S = 60
@@ -70,12 +71,8 @@ def environment(given: GatewaySettings) -> dict[str, str]:
 
 
 async def program(given: Mapping[str, str], *words: str) -> tuple[int | None, str]:
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-P", "-m", "corral.gateway.main", *words,
-        env=given, stdout=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    out, _ = await process.communicate()
-    return process.returncode, out.decode()
+    ended = await run_command(sys.executable, "-P", "-m", "corral.gateway.main", *words, env=given)
+    return ended.status, ended.out
 
 
 @contextlib.asynccontextmanager

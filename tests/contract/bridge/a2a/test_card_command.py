@@ -1,13 +1,12 @@
 """`a2a-bridge card AGENT`, as an operator runs it."""
 
-import asyncio
 import json
 import os
-import subprocess
 import sys
 
 from corral.local.stack.topology import base_environment
 from tests.contract.bridge.a2a.kit import serve_agent
+from tests.harness.commands import run_command
 
 MINIMAL = {
     "homeserver_url": "http://127.0.0.1:1",
@@ -21,13 +20,9 @@ MINIMAL = {
 async def run_card_command(folder, url, *words):
     config = folder / "bridge.json"
     config.write_text(json.dumps(MINIMAL | {"agents": {"scout": {"url": url}}}))
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-P", "-m", "corral.bridge.main", "card", *words,
-        env=base_environment() | {"BRIDGE_CONFIG": os.fspath(config)},
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-    )  # fmt: skip
-    out, err = await process.communicate()
-    return process.returncode, out.decode(), err.decode()
+    argv = (sys.executable, "-P", "-m", "corral.bridge.main", "card", *words)
+    ended = await run_command(*argv, env=base_environment() | {"BRIDGE_CONFIG": os.fspath(config)})
+    return ended.status, ended.out, ended.err
 
 
 async def test_good_card_and_agents_that_are_not_there(tmp_path):

@@ -1,6 +1,5 @@
 """`https:` agents with trusted and untrusted certificates."""
 
-import asyncio
 import contextlib
 import ssl
 import subprocess
@@ -13,6 +12,7 @@ from corral.local.stack.topology import base_environment
 from corral.local.testing.a2a_agent import Options, Server
 from corral.local.testing.a2a_tasks import Agent
 from tests.harness.a2a.peers import sdk_python
+from tests.harness.commands import run_command
 
 # In the SDK's environment, which has a library for certificates. Arguments: folder, name.
 MAKE = """
@@ -70,12 +70,8 @@ async def serving(folder):
 
 async def send_in_subprocess(url, trusted):
     trust = {"SSL_CERT_FILE": str(trusted)} if trusted else {}
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-P", "-c", ASK, url,
-        env=base_environment() | trust, stdout=subprocess.PIPE,
-    )  # fmt: skip
-    out, _ = await process.communicate()
-    return out.decode().strip()
+    ended = await run_command(sys.executable, "-P", "-c", ASK, url, env=base_environment() | trust)
+    return ended.out.strip()
 
 
 @pytest.mark.suite("quick")
