@@ -13,6 +13,7 @@ from corral.local.servers.redis import find_servers
 from corral.local.stack.topology import passable_base
 from tests import suites
 from tests.contract.kit import EVERY, PAIRS, Backend
+from tests.contract.live import Live
 
 _find_servers_once = functools.cache(find_servers)  # it runs each server's program
 
@@ -49,24 +50,34 @@ def reachable() -> Iterator[Path]:
     shutil.rmtree(folder)
 
 
-AtPoint = Callable[[str, Callable[[], object]], None]
+@pytest.fixture
+def live(tmp_path: Path) -> Iterator[Live]:
+    """A running TAMQ, ready for live sessions."""
+    with Live(tmp_path) as made:
+        made.tamq.start()
+        yield made
+
+
+AtPoint = Callable[..., None]
 
 
 @pytest.fixture
 def at_point(blockbuster: BlockBuster) -> Iterator[AtPoint]:
-    """`at_point(name, action)`: the action happens, whole, when this process next passes a point.
+    """`at_point(name, action, nth)`: the action happens, whole, at this process's nth pass.
 
     It may block: what happens elsewhere at that instant, not what the daemon does.
     """
 
-    def set_up(point: str, action: Callable[[], object]) -> None:
-        waiting = [action]
+    def set_up(point: str, action: Callable[[], object], nth: int = 1) -> None:
+        passes = 0
 
         def passed(name: str) -> None:
-            if name == point and waiting:
+            nonlocal passes
+            passes += name == point
+            if name == point and passes == nth:
                 blockbuster.deactivate()
                 try:
-                    waiting.pop()()
+                    action()
                 finally:
                     blockbuster.activate()
 

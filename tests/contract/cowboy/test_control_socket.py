@@ -375,20 +375,14 @@ class TestClient:
         with pytest.raises(UnavailableError, match="no daemon listens"):
             ask(path, {"op": "status"})
 
-    def test_a_stopped_daemon(self, path: Path) -> None:
-        """SIGSTOP: the kernel still takes the connection and the request."""
+    @pytest.mark.parametrize("size", [0, 9_000_000])
+    def test_a_stopped_daemon(self, path: Path, size: int) -> None:
+        """SIGSTOP: the kernel still takes the connection, and as much of the request as fits."""
         with socket.socket(socket.AF_UNIX) as silent:
             silent.bind(str(path))
             silent.listen()
             with pytest.raises(UnavailableError, match=r"did not respond within 0\.05 s"):
-                ask(path, {"op": "status"}, timeout_s=0.05)
-
-    def test_a_daemon_that_takes_no_more(self, path: Path) -> None:
-        with socket.socket(socket.AF_UNIX) as silent:
-            silent.bind(str(path))
-            silent.listen()
-            with pytest.raises(UnavailableError, match=r"did not respond within 0\.05 s"):
-                ask(path, {"op": "x", "value": "x" * 9_000_000}, timeout_s=0.05)
+                ask(path, {"op": "status", "value": "x" * size}, timeout_s=0.05)
 
     @pytest.mark.parametrize("sent", [b"", b"{", b"garbage\n", b"[]\n"])
     async def test_a_daemon_that_dies_in_its_answer(self, path: Path, sent: bytes) -> None:

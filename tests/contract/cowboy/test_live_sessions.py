@@ -3,21 +3,12 @@
 import asyncio
 import os
 import signal
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.contract.kit import AGENT, Backend, House, only_answer
 from tests.contract.live import PATIENCE_S, Live, turn_of
-
-
-@pytest.fixture
-def live(tmp_path: Path) -> Iterator[Live]:
-    with Live(tmp_path) as made:
-        made.tamq.start()
-        yield made
 
 
 def only(backend: Backend, live: Live, policy: str = "notify", **runner: object) -> House:

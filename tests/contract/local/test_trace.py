@@ -3,27 +3,16 @@
 tests/unit/overview/test_trace.py covers the bridge and the gateway, with stubs.
 """
 
-import asyncio
 import json
 import sys
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
-
-import pytest
 
 from corral.local.stack.cowboy import DAEMON
 from tests.contract.cowboy.test_operator import OPERATOR
 from tests.contract.kit import AGENT, House
 from tests.contract.live import PATIENCE_S, Live, turn_of
 from tests.contract.streams import Backend
-
-
-@pytest.fixture
-def live(tmp_path: Path) -> Iterator[Live]:
-    with Live(tmp_path) as made:
-        made.tamq.start()
-        yield made
+from tests.harness.commands import run_command
 
 
 async def traced(house: House, live: Live, any_id: str, status: int = 0) -> dict[str, Any]:
@@ -36,18 +25,10 @@ async def traced(house: House, live: Live, any_id: str, status: int = 0) -> dict
         "COWBOY_REDIS_PASSWORD_FILE": str(house.topology.credential_file(credential)),
         "TAMQ_SOCKET": str(live.tamq.socket),
     }
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", "corral.main", "trace", any_id, "--json"),
-        cwd=house.base,
-        env=environment,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
-    async with asyncio.timeout(PATIENCE_S):
-        out, err = await process.communicate()
-    assert process.returncode == status, (out, err)
-    found: dict[str, Any] = json.loads(out)
-    return found
+    argv = (sys.executable, "-P", "-m", "corral.main", "trace", any_id, "--json")
+    ended = await run_command(*argv, timeout_s=PATIENCE_S, cwd=house.base, env=environment)
+    assert ended.status == status, ended
+    return ended.json()
 
 
 async def test_a_live_sessions_message_by_each_of_its_ids(live: Live, one_backend: Backend) -> None:

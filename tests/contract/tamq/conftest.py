@@ -1,7 +1,7 @@
 """Fixtures: the whole TAMQ service, in-process or as a separate process."""
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -38,18 +38,12 @@ class Starter:
 @pytest.fixture
 def process(tmp_path: Path) -> Iterator[Process]:
     """`tamq serve` as a user runs it; not started yet."""
-    made = Process(tmp_path)
-    try:
+    with closing(Process(tmp_path)) as made:
         yield made
-    finally:
-        made.close()
 
 
 @pytest.fixture
 def tmux(tmp_path: Path) -> Iterator[Tmux]:
     """A pane that shows what it is given."""
-    made = Tmux(tmp_path, "exec cat", width=200)
-    try:
+    with closing(Tmux(tmp_path, "exec cat", width=200)) as made:
         yield made
-    finally:
-        made.close()

@@ -4,7 +4,7 @@ import resource
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -34,11 +34,8 @@ class Limited(Process):
 
 @pytest.fixture
 def limited(tmp_path: Path) -> Iterator[Limited]:
-    made = Limited(tmp_path)
-    try:
+    with closing(Limited(tmp_path)) as made:
         yield made
-    finally:
-        made.close()
 
 
 def endpoints(process: Process) -> list[dict[str, Any]]:

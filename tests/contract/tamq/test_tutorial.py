@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -84,11 +85,8 @@ class Shells:
 
 @pytest.fixture
 def shells(tmp_path: Path) -> Iterator[Shells]:
-    made = Shells(tmp_path)
-    try:
+    with closing(Shells(tmp_path)) as made:
         yield made
-    finally:
-        made.close()
 
 
 def test_the_tutorial_does_what_it_says(shells: Shells) -> None:

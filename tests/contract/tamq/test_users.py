@@ -12,6 +12,7 @@ import subprocess
 import sys
 import sysconfig
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -101,11 +102,8 @@ class Place:
 def place() -> Iterator[Place]:
     for tool in ("unshare", "nsenter", "setpriv"):
         assert shutil.which(tool), f"{tool} is missing: apt-get install util-linux"
-    made = Place()
-    try:
+    with closing(Place()) as made:
         yield made
-    finally:
-        made.close()
 
 
 def test_root_asks_a_users_tamq_as_that_user(place: Place) -> None:

@@ -14,7 +14,6 @@ from tests.unit.bridge.sample_events import reply
 
 pytestmark = pytest.mark.suite("ci")
 WORK = "task inf work"
-NOTICE = "SELECT primary_event_id FROM bridge_delegations WHERE event_id = $1"
 POSTED = "SELECT count(*) = count(done_at) FROM bridge_room_notices WHERE kind <> 'waiting'"
 FOR_AGENT = [command for command in COMMANDS if command.handler is not Handler.BRIDGE]
 OLD_GATEWAY = Card("agent", "1.0", chat=True, steering=True, approval_timeout_s=600)

@@ -1,7 +1,6 @@
 """Simulate a correct run without any service, as input for the checker's tests."""
 
 import random
-from dataclasses import replace
 
 from corral.demo.checker.evidence import (
     Effect,
@@ -159,8 +158,3 @@ class Simulation:
 def clean(seed: int = 1, count: int = 30) -> Evidence:
     """The evidence of a run in which every promise was kept."""
     return Simulation(seed, count).evidence
-
-
-def changed(evidence: Evidence, **fields: object) -> Evidence:
-    """The same evidence with some of its lists replaced."""
-    return replace(evidence, **fields)  # type: ignore[arg-type]
