@@ -77,7 +77,7 @@ async def serving(spec):
             return reader
 
         made = proxy._Proxy(spec)
-        task = asyncio.create_task(made.serve([listener]))
+        task = asyncio.create_task(made.serve({listener: listener.getsockname()}))
         yield send
         task.cancel()
         await asyncio.wait([task])
