@@ -93,6 +93,8 @@ class ScriptRun:
         workplace.add_note(note)
         record = {"names": names}
         if workplace.channel.read_record(records.WITHHELD) != record:
-            transcript.note(_WITHHELD.format(names=", ".join(f"`{name}`" for name in names)))
+            sentence = _WITHHELD.format(names=", ".join(f"`{name}`" for name in names))
+            transcript.note(sentence)
+            transcript.endnotes.append(f"({sentence})")
             with contextlib.suppress(OSError):
                 workplace.channel.write_record(records.WITHHELD, record, flush=False)

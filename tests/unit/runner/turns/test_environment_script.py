@@ -47,7 +47,7 @@ async def test_it_runs_in_the_sandbox_and_is_read_only(runner, tmp_path, checkou
         export COLOUR=teal TMPDIR=/gone HOME=/gone OPENAI_API_KEY=other"""
     script = await start(runner, text, checkout, environment={"OPENAI_API_KEY": "own"})
     reply = await runner.say("sh echo $COLOUR $TMPDIR $HOME $OPENAI_API_KEY ra?")
-    assert reply.endswith(f"teal /tmp {tmp_path}/private own ran")
+    assert f"teal /tmp {tmp_path}/private own ran" in reply
     assert not (tmp_path / "escaped").exists()
     assert script.read_text() == text
 
@@ -144,7 +144,7 @@ async def test_a_login_shell_has_the_originals_virtual_environment(runner, tmp_p
     venv = tmp_path / "shop/.venv"
     subprocess.check_call([sys.executable, "-m", "venv", "--without-pip", venv])
     reply = await runner.say("""sh bash -lc 'python -c "import sys; print(sys.prefix)"'""")
-    assert reply.endswith(str(venv))
+    assert reply.startswith(f"{venv}\n")
 
 
 @pytest.mark.parametrize("is_sandboxed", [False, True])
@@ -181,7 +181,7 @@ async def test_the_model_keeps_its_account_and_the_person_is_told_once(runner):
     script = await start(runner, text, environment={"ANTHROPIC_API_KEY": "own"})
     show = "sh echo =$COLOUR $ANTHROPIC_API_KEY ${ANTHROPIC_BASE_URL-none}="
     reply = await runner.say(show)
-    assert "=teal own none=" in reply
+    assert reply.startswith("=teal own none=")
     assert "changes to `ANTHROPIC_API_KEY`, `ANTHROPIC_BASE_URL`" in reply
     script.write_text(f"{text}; COLOUR=red")  # which restarts the agent
     reply = await runner.say("show prompt")
