@@ -40,7 +40,10 @@ _NO_CREDIT: Final = (
     r"insufficient.(quota|credit|funds|balance)|credit balance|out of (credit|(extra )?usage)"
     r"|credits are depleted|exceeded your current quota(?!.*(retry|rate-limits))"
 )
+_LONG_QUOTA: Final = r"((daily|monthly) (quota|limit)|per.?day)(?!.*(try again in|wait (for )?\d))"
 _RATE_LIMIT: Final = r"rate.?limit|too.many.requests|slow.down|resource.exhausted|retry in \d"
+# Bedrock's words for its limit per minute, which can come with the status 400.
+_THROTTLED: Final = r"throttl(ed|ing)|too.many.tokens.{0,40}(wait|per.min)|rate exceeded"
 _TOO_LONG: Final = (
     r"context.?(length|window|size|limit|overflow|exceeded|is full|shift)|exceed.{0,30}context"
     r"|(prompt|input|message|request|conversation|context).{0,30}(?<!took )(?<!taking )(?<!name )"
@@ -53,8 +56,14 @@ _NO_MODEL: Final = (
     r"|(unknown|invalid|unsupported|no such|not a valid).model|no models? loaded"
     r"|no endpoints found|requested entity was not found"
 )
+# "Internal error" alone is JSON-RPC's name for any error of an agent.
 _SERVER: Final = (
-    r"overloaded|unavailable|server.error|bad.gateway|high.demand|at.capacity|\b(50[0234]|529)\b"
+    r"overloaded|unavailable|bad.gateway|high.(demand|load|traffic)|\b(50[0234]|529)\b"
+    r"|(server|provider|upstream).((had|returned|encountered).(an.)?)?error|internal.?server"
+    r"|internal error (encountered|(has )?occurred)|error (occurred while|during) processing"
+    r"|(gateway|request|upstream|model).?time.?out|deadline.(exceeded|expired)|no healthy upstream"
+    r"|(at|over|no|insufficient).capacity|(server|service|model)s?.(is |are )?(too )?busy"
+    r"|model.?(is )?not.?ready|try (your request )?again (later|shortly)"
 )
 # A "disposed" connection is an adapter's pipe to its own program.
 _UNREACHABLE: Final = (
@@ -67,11 +76,13 @@ _LASTING: Final = (
     r"certificate|invalid.(request|prompt|url)|permission.(denied|error)"
     r"|unavailable (for|in|on) your"
 )
+_STATUS: Final = r"(?:^|\b(?:status(?:.?code)?|error|http|code|rejected)\W{1,4})([45]\d\d)\b"
 
 _ANY: Final = range(1000)
 _VAGUE: Final = (0, 500)  # none, or the one in which proxies wrap other errors
 _LIMITED: Final = (*_VAGUE, 429)
 _REFUSED: Final = range(501)
+_NOT_BUSY: Final = frozenset(_ANY) - {408, 503, 504, 529}
 # The statuses, a pattern for the code followed by the text, and the kind. The first match wins.
 # Much that waiting cannot cure arrives as a 429 or 502, or with another failure's code.
 _RULES: Final = (
@@ -100,12 +111,13 @@ _RULES: Final = (
     (_ANY, _NO_CREDIT, Kind.CREDIT),
     (_ANY, r"usageLimitExceeded.*quota exceeded", Kind.CREDIT),  # Codex has one code for both
     (_LIMITED, _USAGE_LIMIT, Kind.UNDATED_LIMIT),
-    (_LIMITED, r"((daily|monthly) (quota|limit)|per.?day)(?!.*try again in)", Kind.QUOTA),
+    (_LIMITED, _LONG_QUOTA, Kind.QUOTA),
     (_LIMITED, _RATE_LIMIT, Kind.RATE_LIMIT),
+    ((*_LIMITED, 400), _THROTTLED, Kind.RATE_LIMIT),
     (_REFUSED, r"credit|billing|payment.required", Kind.CREDIT),
     ((429,), "", Kind.RATE_LIMIT),
     (_ANY, r"output.token.(maximum|limit)|reason: max.(output.)?tokens", Kind.OUTPUT_LIMIT),
-    (_ANY, _TOO_LONG, Kind.TOO_LONG),
+    (_NOT_BUSY, _TOO_LONG, Kind.TOO_LONG),
     (_VAGUE, r"[ (\[]429[ )\]]|quota.{0,120}per.?minute", Kind.RATE_LIMIT),
     (_REFUSED, r"(rate|usage|your).?limit|(?<!disk )quota", Kind.QUOTA),
     (_ANY, r"(invalid|incorrect).api.?key|api.?key.{0,9}(invalid|not valid)", Kind.LOGIN),
@@ -130,13 +142,13 @@ def classify_error(status: int, code: str, text: str) -> Kind:
     return Kind.UNKNOWN
 
 
-def classify_text(code: str, text: str) -> Kind:
-    """Classify an agent's error, which has any status only in its text."""
+def classify_text(code: str, text: str, seen_status: int = 0) -> Kind:
+    """Classify an agent's error. The key proxy's `seen_status` overrides one in the text."""
     # Gemini CLI gives the JSON-RPC code 500 to any error without a status.
     words = text[:SEARCHED_MAX_CHARS].removeprefix("500 ")
-    found = re.search(r"(?i)(?:^|\b(?:status|error|http|code|rejected)\W{1,4})([45]\d\d)\b", words)
-    status = int(found[1]) if found else 0
-    return classify_error(status, code, words)
+    found = re.search(_STATUS, words, re.IGNORECASE)
+    written_status = int(found[1]) if found else 0
+    return classify_error(seen_status or written_status, code, words)
 
 
 def ends_with_window(kind: Kind, text: str) -> bool:

@@ -52,7 +52,7 @@ class Connection:
         self.hello: dict[str, Any] = {}  # the response to `initialize`
         self.vendor = Vendor()
         zone = plan.environment.get("TZ", LOCAL_ZONE) or "UTC"
-        self.signs = errors.ErrorSigns(zone, workplace.channel.locate_record(records.RETRY_AFTER))
+        self.signs = errors.ErrorSigns(zone, workplace.channel.locate_record(records.API_ERRORS))
         self.is_closing = False
         self.is_sandboxed = launcher.sandbox is not None
         # The variables whose secrets the conversation knows, even if a file changes later.
@@ -168,6 +168,8 @@ class Connection:
             if self.vendor.is_program_lost(text, as_object(error.data)) or self.has_died():
                 self.kill_adapter()
                 raise ConnectionError from error
+            if not has_run:
+                self.signs.drop_api_errors()
             cause, failure = self.signs.explain(text, error.data, self.vendor.name)
             if failure.kind == Kind.UNKNOWN and not has_run:
                 cause = f"it refused to set up the conversation; {cause}"

@@ -1,6 +1,5 @@
 """Find the kind of an agent's error, and word it for the sender. Its own text may hold secrets."""
 
-import contextlib
 import math
 import re
 from datetime import UTC, datetime
@@ -13,6 +12,7 @@ from corral.core.failures.kinds import Cure, Kind, find_cure
 from corral.core.shapes import as_object
 from corral.core.wire.status_facts import NO_FAILURE, RESET_MAX_MS, Failure
 from corral.runner.acp import quotas
+from corral.runner.network import api_errors
 from corral.runner.protocol.messages import RunResult
 from corral.runner.replies.outcome import AgentError, add_facts
 from corral.runner.vendors.registry import VENDORS, find_vendor
@@ -58,20 +58,24 @@ def allow_retry(result: RunResult) -> RunResult:
 class ErrorSigns:
     """What is known about an agent's latest error, apart from its text.
 
-    `time_zone` is the agent's `TZ`. Its key proxy writes the end of a `Retry-After` to `wait_file`.
+    `time_zone` is the agent's `TZ`. Its key proxy records the API's errors in `proxy_file`.
     """
 
-    def __init__(self, time_zone: str = "", wait_file: Path | None = None) -> None:
+    def __init__(self, time_zone: str = "", proxy_file: Path | None = None) -> None:
         self.quota: object = None  # sent only when it changes, so it outlasts a prompt
         self.provider_code = ""
         self._time_zone = time_zone
-        self._wait_file = wait_file
+        self._proxy_file = proxy_file
         self._limit: tuple[str, object] = ("", None)
 
     def begin_prompt(self) -> None:
         self._limit = ("", None)
         self.provider_code = ""
-        self._take_retry_time_s()
+        self.drop_api_errors()
+
+    def drop_api_errors(self) -> None:
+        """Forget what the proxy has seen, because it is not about the next error."""
+        api_errors.take_errors(self._proxy_file)
 
     def update(self, update: dict[str, Any]) -> None:
         for vendor in VENDORS:
@@ -83,12 +87,15 @@ class ErrorSigns:
             return missing, NO_FAILURE
         error = error[: classifier.SEARCHED_MAX_CHARS]
         codes = [vendor.read_error_code(error, as_object(data)) for vendor in VENDORS]
-        kind = classifier.classify_text(" ".join([*codes, self.provider_code]).strip(), error)
+        code = " ".join([*codes, self.provider_code]).strip()
+        seen = api_errors.take_errors(self._proxy_file)
+        kind = classifier.classify_text(code, error, seen.status)
         if classifier.ends_with_window(kind, error) and (limit := self._explain_limit(error, data)):
             return limit
         cause = describe_login(agent_name) if kind is Kind.LOGIN else texts.CAUSES[kind]
         if find_cure(kind) is Cure.BACK_OFF:
-            return cause, Failure(kind=kind, is_outage=True, resets_at_ms=self._find_end_ms(error))
+            end_ms = _find_end_ms(error, seen.retry_at_s)
+            return cause, Failure(kind=kind, is_outage=True, resets_at_ms=end_ms)
         return cause, Failure(kind=kind)
 
     def _explain_limit(self, error: str, data: object) -> tuple[str, Failure] | None:
@@ -108,23 +115,16 @@ class ErrorSigns:
         cause = sentence.format(name=next(names, "usage"), reset=texts.format_reset(reset))
         return cause, Failure(kind=Kind.USAGE_LIMIT, resets_at_ms=round(reset.timestamp() * 1000))
 
-    def _find_end_ms(self, error: str) -> int:
-        """Return the first whole minute after the wait that the server asks for, or 0."""
-        from corral.core.failures.waits import find_wait_s
 
-        now_s = wall_ms() / 1000
-        end_s = max(now_s + find_wait_s(error), self._take_retry_time_s())
-        if end_s <= now_s + WAIT_MIN_S:
-            return 0
-        return math.ceil(min(end_s, RESET_MAX_MS / 1000) / 60) * 60_000
+def _find_end_ms(error: str, retry_at_s: float) -> int:
+    """Return the first whole minute after the wait that the server asks for, or 0."""
+    from corral.core.failures.waits import find_wait_s
 
-    def _take_retry_time_s(self) -> float:
-        time_s = 0.0
-        if self._wait_file is not None:
-            with contextlib.suppress(OSError, ValueError):
-                time_s = float(self._wait_file.read_bytes())
-                self._wait_file.unlink()
-        return time_s
+    now_s = wall_ms() / 1000
+    end_s = max(now_s + find_wait_s(error), retry_at_s)
+    if end_s <= now_s + WAIT_MIN_S:
+        return 0
+    return math.ceil(min(end_s, RESET_MAX_MS / 1000) / 60) * 60_000
 
 
 def explain_missing_program(error: str) -> str:

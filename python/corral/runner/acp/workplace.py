@@ -348,7 +348,7 @@ class Workplace:
         return Egress(
             granted=self.channel.locate_record(records.HOSTS),
             refused=self.channel.locate_record(records.REFUSED_HOSTS),
-            retry_after=self.channel.locate_record(records.RETRY_AFTER),
+            api_errors=self.channel.locate_record(records.API_ERRORS),
             forge=self._plan.forges.get(self.location.project),
         )
 

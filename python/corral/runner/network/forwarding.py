@@ -6,7 +6,6 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
-from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
@@ -17,6 +16,7 @@ from yarl import URL
 from corral.core.failures.waits import parse_retry_after
 from corral.core.http import client
 from corral.core.http.proxies import find_proxy
+from corral.runner.network.api_errors import ApiErrorLog
 from corral.runner.network.hosts import Host, parse_url
 from corral.runner.network.placeholders import hide_copies, restore_secrets
 from corral.runner.network.policy import Policy, ProxyError
@@ -50,8 +50,8 @@ Headers = list[tuple[str, str]]
 class Forwarder:
     """It follows no redirect, and keeps no cookie."""
 
-    def __init__(self, policy: Policy, retry_after: str = "") -> None:
-        self._retry_after = retry_after
+    def __init__(self, policy: Policy, api_errors: str = "") -> None:
+        self._errors = ApiErrorLog(api_errors)
         self._policy = policy
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
@@ -77,6 +77,8 @@ class Forwarder:
         except ProxyError as error:
             return web.Response(status=error.status, reason=str(error), text=f"{error}\n")
         except (aiohttp.ClientError, OSError, ValueError) as error:
+            if routes:
+                self._errors.record_error(HTTPStatus.BAD_GATEWAY)
             cause = client.find_cause(error)
             text = f"{cause.text} ({cause.code})" if cause else "the server is unreachable"
             return web.Response(status=HTTPStatus.BAD_GATEWAY, text=f"Corral's proxy: {text}\n")
@@ -99,20 +101,19 @@ class Forwarder:
             copied = _copy_headers(response.headers, "content-encoding", "content-length")
             headers = [(name, hide_copies(value, secrets)) for name, value in copied]
             if response.status < HTTPStatus.MULTIPLE_CHOICES:
+                self._errors.record_success()
                 return await _stream(request, response, headers)
-            self._record_wait(response.headers)
+            self._record_error(response)
             # Some servers quote a key that they reject.
             text = hide_copies((await _read_error(response)).decode("latin-1"), secrets)
             return web.Response(
                 status=response.status, headers=headers, body=text.encode("latin-1")
             )
 
-    def _record_wait(self, headers: Mapping[str, str]) -> None:
-        """Agents do not pass on an error's `Retry-After`."""
+    def _record_error(self, response: aiohttp.ClientResponse) -> None:
+        headers = response.headers
         wait_s = parse_retry_after(headers.get("Retry-After", ""), headers.get("Date", ""))
-        if self._retry_after and wait_s > 0:
-            with contextlib.suppress(OSError):
-                Path(self._retry_after).write_text(str(time.time() + wait_s))
+        self._errors.record_error(response.status, time.time() + wait_s if wait_s > 0 else 0)
 
     async def _fetch_plain(self, request: web.BaseRequest) -> web.StreamResponse:
         target = request.raw_path

@@ -68,7 +68,7 @@ def isolate_command(
         closed=[str(host) for host in reach.closed],
         granted=str(egress.granted) if egress.granted and plan.may_ask else "",
         logs=[str(path) for path in logs if path],
-        retry_after=str(egress.retry_after or ""),
+        api_errors=str(egress.api_errors or ""),
         variables={name: variables[name] for name in proxies.VARIABLES if name in variables},
     )
     if egress.forge:

@@ -48,5 +48,5 @@ class Egress(NamedTuple):
     refused: Path | None = None  # where its proxy lists what it refuses
     uses_keys: bool = True
     logs_in: bool = False
-    retry_after: Path | None = None  # where its proxy notes until when a model asks to wait
+    api_errors: Path | None = None  # where its proxy records the errors of a model's API
     forge: ForgeRoute | None = None

@@ -50,7 +50,7 @@ class _Proxy:
         """aiohttp takes long to import, and a tunnel does not need it."""
         from corral.runner.network.forwarding import Forwarder
 
-        self._forwarder = self._forwarder or Forwarder(self._policy, self._spec["retry_after"])
+        self._forwarder = self._forwarder or Forwarder(self._policy, self._spec["api_errors"])
         return self._forwarder
 
     async def _accept(self, listener: socket.socket, endpoint: Endpoint) -> None:

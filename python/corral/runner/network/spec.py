@@ -39,6 +39,6 @@ class Spec(TypedDict):
     closed: list[str]
     granted: str  # a file with further hosts, or nothing
     logs: list[str]  # the files that list refusals
-    retry_after: str  # see `Egress`
+    api_errors: str  # see `Egress`
     variables: dict[str, str]  # the operator's own proxy and certificates
     forge: NotRequired[ForgeRoute]

@@ -57,7 +57,7 @@ UNANSWERED: Final = Record[dict[str, str]]("unanswered")  # `reason`
 INTERRUPTED: Final = Record[Mapping[str, Sequence[tuple[int, str]]]]("interrupted")  # `lists`
 UNFINISHED: Final = Record[dict[str, str]]("unfinished")  # `task`: that of the latest prompt
 RETRY_NOTES: Final = Record[dict[str, list[str]]]("retry-notes")  # `notes` or `unseen`
-RETRY_AFTER: Final = Record[str]("retry-after")  # a Unix time, from the proxy
+API_ERRORS: Final = Record[str]("retry-after")  # see `network.api_errors`
 REFUSAL: Final = Record[dict[str, str]]("refusal")  # `session` and `error`
 HOSTS: Final = Record[dict[str, list[str]]]("hosts")  # `hosts` that a person has granted
 REFUSED_HOSTS: Final = Record[str]("refused-hosts")  # see `network.refusals`
@@ -66,7 +66,7 @@ WITHHELD: Final = Record[dict[str, list[str]]]("withheld")  # `names` that a scr
 # These end with the session, whose id goes first.
 OF_SESSION: Final = (
     *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED, UNFINISHED),
-    *(RETRY_NOTES, RETRY_AFTER, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED, WORK_NOTES, WITHHELD),
+    *(RETRY_NOTES, API_ERRORS, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED, WORK_NOTES, WITHHELD),
 )
 
 PROJECT: Final = Record[Project]("project")

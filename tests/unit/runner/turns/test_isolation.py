@@ -209,3 +209,30 @@ async def test_the_proxy_passes_on_the_wait_that_an_agent_omits(runner, isolate,
     result = await runner.run(f"sh bash send {server.port} 'GET /v1/any'\nerror status 429")
     assert began_ms + 900_000 <= result.failure.resets_at_ms <= wall_ms() + 960_000
     assert not (await runner.run("error status 429")).failure.resets_at_ms
+
+
+async def test_the_latest_status_at_the_proxy_counts_before_the_text(runner, isolate, server):
+    url = f"http://127.0.0.1:{server.port}/v1"
+    await isolate(environment={"OPENAI_API_KEY": KEY, "OPENAI_BASE_URL": url}, auto_continue=True)
+    call = f"sh bash send {server.port} 'POST /v1/any'"
+    server.response = {"status": 503}
+    failure = (await runner.run(f"{call}\nerror Oops")).failure
+    assert (failure.kind, bool(failure.safe_stop_ms)) == ("server", True)
+    server.response = {"status": 400}
+    failure = (await runner.run(f"{call}\nerror Provider returned error")).failure
+    assert (failure.kind, bool(failure.safe_stop_ms)) == ("unknown", False)
+
+
+@pytest.mark.suite("ci")
+async def test_a_status_does_not_count_after_a_success(runner, isolate, blockbuster):
+    statuses = [429, 200]
+
+    async def handle(request):
+        return web.Response(status=statuses.pop(0))
+
+    async with RawTestServer(handle) as server:
+        url = f"http://127.0.0.1:{server.port}/v1"
+        await isolate(environment={"OPENAI_API_KEY": KEY, "OPENAI_BASE_URL": url})
+        call = f"sh bash send {server.port} 'POST /v1/any'"
+        assert (await runner.run(f"{call}\n{call}\nerror Oops")).failure.kind == "unknown"
+    assert not statuses
