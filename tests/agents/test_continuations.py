@@ -236,3 +236,21 @@ async def test_a_task_passes_each_short_rate_limit_of_an_api_key(patient_lab, ag
             await make_due(chain)
             await room.final(f"done {count}")
         assert not room.posts("!retry")
+
+
+@pytest.mark.parametrize(("agent", "mode"), [("claude", "auto"), ("codex", "agent")])
+async def test_a_task_passes_an_outage_of_the_automatic_review(lab, agent, mode):
+    (lab.home / ".claude/settings.json").unlink()  # it disables the mode
+    chain = ChainStack(configure_runner(lab, agent, mode=mode, permissions="allow"))
+    share_channels(chain.deployment, lab)
+    made = lab.root / "made"
+    command = f"python3 -c 'print(1)' >> {made}"
+    async with chain, NioPerson(chain.person.url, "ann") as person:
+        room = Room(person, await person.room(GHOST))
+        with lab.review_outage():
+            await room.ask(f"RUN{{{{{command}}}}} ESCALATE THEN{{{{the end}}}} REVIEW{{{{allow}}}}")
+            await person.until(lambda: room.posts("review of my commands"), "a notice")
+        assert not made.exists()
+        await make_due(chain)
+        await room.final("the end")
+        assert lines(made) == ["1"]

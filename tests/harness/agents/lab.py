@@ -231,6 +231,10 @@ class AgentLab(contextlib.ExitStack):
         """Fail every request meanwhile. The status 0 cuts its connection instead."""
         return self._refuse_requests("outage", status)
 
+    def review_outage(self):
+        """Answer every request meanwhile, but fail each automatic review of a tool call."""
+        return self._refuse_requests("review-outage", None)
+
     def refusal(self, status, error, headers):
         """Fail every request meanwhile with this error. With the status 200, it ends a stream."""
         return self._refuse_requests("refusal", [status, error, headers])

@@ -30,7 +30,8 @@ In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default 
 DIRECTORY/requests.jsonl. While DIRECTORY/usage-limit holds a reset time, every request gets its
 vendor's response to a subscription that is used up. While DIRECTORY/outage holds an HTTP status,
 every request gets that, or a closed connection for 0. DIRECTORY/refusal holds a status, an error
-and headers, as a JSON list. With 200, the error ends a stream of the Responses API.
+and headers, as a JSON list. With 200, the error ends a stream of the Responses API. While
+DIRECTORY/review-outage exists, the automatic reviews of Claude and Codex fail.
 
 A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
 of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.
@@ -82,6 +83,7 @@ class Response:
     model: str = ""
     is_cut: bool = False
     input_gate: Path | None = None
+    is_review_down: bool = False
 
 
 def transcript(body):
@@ -263,7 +265,11 @@ def anthropic_events(response):
     reason = "tool_use" if response.tool else "end_turn"
     if response.is_cut:
         reason = "max_tokens"
-    yield {"type": "message_delta", "delta": {"stop_reason": reason}, "usage": USAGE}
+    end = {"stop_reason": reason}
+    if response.is_review_down:
+        status = {"type": "unavailable", "reason": "timeout"}
+        end["safeguard_results"] = [{"type": "dangerous_tool_use", "status": status}]
+    yield {"type": "message_delta", "delta": end, "usage": USAGE}
     yield {"type": "message_stop"}
 
 
@@ -363,6 +369,9 @@ class Handler(BaseHTTPRequestHandler):
         entry["notes"] = re.findall(r'Note from the chat[^"]*', json.dumps(body))
         with (directory / "requests.jsonl").open("ab", buffering=0) as log:
             log.write(json.dumps(entry).encode() + b"\n")
+        if "APPROVAL REQUEST END" in text and self.is_review_down():
+            self.send_outage(429)
+            return
         if role == "housekeeping":
             self.respond(answer_housekeeping(text, body), body)
             return
@@ -420,7 +429,11 @@ class Handler(BaseHTTPRequestHandler):
                 call.chunks = [explanation]
             self.respond(call or Response(reply_chunks(text, body, directory)), body)
 
+    def is_review_down(self):
+        return (self.server.directory / "review-outage").exists()
+
     def respond(self, response, body):
+        response.is_review_down = "safeguards" in body and self.is_review_down()
         response.model = body.get("model")  # Claude resumes a session on the model that answered
         events = next(stream for path, stream in STREAMS.items() if path in self.path)
         if events is anthropic_events and not body.get("stream"):

@@ -13,6 +13,7 @@ class Kind(StrEnum):
     UNDATED_LIMIT = auto()  # a usage limit without one
     SERVER = auto()
     UNREACHABLE = auto()
+    REVIEW_OUTAGE = auto()  # the model answers, but the automatic review of its calls does not
     KILLED = auto()
     LOGIN = auto()
     FORBIDDEN = auto()
@@ -74,6 +75,7 @@ _CURES: Final[dict[str, Cure]] = {
     Kind.RATE_LIMIT: Cure.BACK_OFF,
     Kind.SERVER: Cure.BACK_OFF,
     Kind.UNREACHABLE: Cure.BACK_OFF,
+    Kind.REVIEW_OUTAGE: Cure.BACK_OFF,
     Kind.KILLED: Cure.AFTER_RESTART,
 }
 

@@ -16,6 +16,8 @@ CAUSES: Final = {
     Kind.SERVER: "the model's server is overloaded or failing; send this again later",
     Kind.UNREACHABLE: "it cannot reach the model's server; "
     "send this again later, or ask the operator",
+    Kind.REVIEW_OUTAGE: "the automatic review of its commands is unavailable; "
+    "send this again later",
     Kind.KILLED: "its program was killed, or has crashed",
     Kind.LOGIN: "it needs a valid login or API key",
     Kind.FORBIDDEN: "the model's server denied access; the operator must check the key and model",
@@ -61,6 +63,7 @@ WAITS: Final[dict[str, str]] = {  # they begin the notice of an automatic retry
     Kind.USAGE_LIMIT: "Usage limit reached.",
     Kind.UNDATED_LIMIT: "The model's rate limit or usage limit is reached.",
     Kind.SERVER: "The model is unavailable.",
+    Kind.REVIEW_OUTAGE: "The automatic review of my commands is unavailable.",
     Kind.KILLED: "I was interrupted.",
 }
 OBSTACLES: Final[dict[str, str]] = {  # they follow "because"

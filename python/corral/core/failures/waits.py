@@ -32,7 +32,7 @@ _LEAD: Final = re.compile(
     r"(?:(?:try(?: (?:the|your|this) \w+| it)?|again|resets?|renews?|back|available).(?:in|after)"
     r"|again(?= [\w .]{1,40} later)|(?<![a-z])wait(?:.?time)?|retry.?(?:after|delay)|cool.?down"
     rf"|back.?off)(?:[_-]?(?P<unit>{_UNIT}))?\W{{1,5}}"
-    r"(?:(?:for|of|about|around|approx\w*|roughly|at least|up to|another)\W{1,3})*"
+    r"(?:(?:for|of|about|around|approx\w*|roughly|at least|more than|up to|another)\W{1,3})*"
     r"(?:\d+ ?(?:-|to) ?(?=\d+ ?[a-z]))?(?:p(?=t?\d))?"  # a range's start, and ISO 8601's prefix
 )
 _AMOUNT: Final = re.compile(

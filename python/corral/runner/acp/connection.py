@@ -225,6 +225,7 @@ class Connection:
         return AgentError(RunOutcome.AGENT_ERROR, cause, text, failure)
 
     async def cancel_turn(self, session_id: str) -> None:
+        self.signs.reviews.cancel()
         if self._rpc is not None:
             await self._rpc.send_notification("session/cancel", {"sessionId": session_id})
 

@@ -2,6 +2,7 @@
 
 import math
 import re
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -12,8 +13,9 @@ from corral.core.failures.kinds import Cure, Kind, find_cure
 from corral.core.shapes import as_object
 from corral.core.wire.status_facts import NO_FAILURE, RESET_MAX_MS, Failure
 from corral.runner.acp import quotas
+from corral.runner.acp.reviews import ReviewWatch
 from corral.runner.network import api_errors
-from corral.runner.protocol.messages import RunResult
+from corral.runner.protocol.messages import RunOutcome, RunResult
 from corral.runner.replies.outcome import AgentError, add_facts
 from corral.runner.vendors.registry import VENDORS, find_vendor
 
@@ -55,6 +57,13 @@ def allow_retry(result: RunResult) -> RunResult:
     return add_facts(result, safe_stop_ms=wall_ms())
 
 
+def add_progress(result: RunResult, *, has_ended_call: bool) -> RunResult:
+    """Say whether the failed turn made progress. An outage of the review has its own measure."""
+    if result.failure.kind == Kind.REVIEW_OUTAGE:
+        return result
+    return add_facts(result, made_progress=has_ended_call)
+
+
 class ErrorSigns:
     """What is known about an agent's latest error, apart from its text.
 
@@ -64,6 +73,7 @@ class ErrorSigns:
     def __init__(self, time_zone: str = "", proxy_file: Path | None = None) -> None:
         self.quota: object = None  # sent only when it changes, so it outlasts a prompt
         self.provider_code = ""
+        self.reviews = ReviewWatch()
         self._time_zone = time_zone
         self._proxy_file = proxy_file
         self._limit: tuple[str, object] = ("", None)
@@ -71,6 +81,7 @@ class ErrorSigns:
     def begin_prompt(self) -> None:
         self._limit = ("", None)
         self.provider_code = ""
+        self.reviews = ReviewWatch()
         self.drop_api_errors()
 
     def drop_api_errors(self) -> None:
@@ -78,8 +89,23 @@ class ErrorSigns:
         api_errors.take_errors(self._proxy_file)
 
     def update(self, update: dict[str, Any]) -> None:
+        self.reviews.update(update)
         for vendor in VENDORS:
             self._limit = vendor.read_limit(update) or self._limit
+
+    def take_review_error(self) -> AgentError | None:
+        """Return an error if the turn's last calls lacked a review, and waiting can cure that."""
+        review = self.reviews.take_failure()
+        if review is None:
+            return None
+        cause, failure = self.explain(review.error, None, "")
+        cure = find_cure(failure.kind)
+        if cure is Cure.PERSON:
+            return None  # the model's answer says more than a notice could
+        if cure is Cure.BACK_OFF:
+            cause = texts.CAUSES[Kind.REVIEW_OUTAGE]
+            failure = replace(failure, kind=Kind.REVIEW_OUTAGE, made_progress=review.made_progress)
+        return AgentError(RunOutcome.AGENT_ERROR, cause, review.error, failure)
 
     def explain(self, error: str, data: object, agent_name: str) -> tuple[str, Failure]:
         """Return the cause for the sender, and the same as data."""

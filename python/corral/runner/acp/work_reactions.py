@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from corral.core.clock import wall_ms
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.connection import Connection
-from corral.runner.acp.errors import allow_retry
+from corral.runner.acp.errors import add_progress, allow_retry
 from corral.runner.acp.output.late_output import LateOutput
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.session import unfinished_tasks
@@ -52,6 +52,8 @@ class Reactions:
                     self.late.report_silent_turns()
                 case Turn.ENDED if is_late and self.connection.vendor.marks_own_cycles:
                     self.late.end_message()
+        if is_late and Turn.ENDED in signs:
+            self._report_review_error()
         if is_late:
             self.late.update_reservation()
 
@@ -60,6 +62,11 @@ class Reactions:
         written = self.late.transcript.text.decode(errors="replace").strip().rpartition("\n\n")[2]
         echo = written if written in error.diagnosis else ""
         self.late.post_failure(echo, self._describe_error(error))
+
+    def _report_review_error(self) -> None:
+        if error := self.connection.signs.take_review_error():
+            unfinished_tasks.store_task(self.workplace.channel, self.account.cause.task)
+            self.late.post_failure("", self._describe_error(error))
 
     def _check_timer(self, timer: Started, prompt: Prompt) -> None:
         limit_s = self.connection.plan.background_timeout_s
@@ -84,6 +91,6 @@ class Reactions:
 
     def _describe_error(self, error: AgentError) -> RunResult:
         result = replace(error.build_notice(), stderr_tail=error.diagnosis.encode(errors="replace"))
-        result = add_facts(result, made_progress=self.account.log.has_progress)
+        result = add_progress(result, has_ended_call=self.account.log.has_progress)
         result = add_facts(result, task=self.account.cause.task)
         return allow_retry(result) if self.connection.plan.auto_continue else result

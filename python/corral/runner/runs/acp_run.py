@@ -23,7 +23,7 @@ from corral.core.wire.status_facts import StatusFacts
 from corral.runner import crashpoints
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
-from corral.runner.acp.errors import allow_retry, explain_missing_program
+from corral.runner.acp.errors import add_progress, allow_retry, explain_missing_program
 from corral.runner.acp.output import retry_notes
 from corral.runner.acp.pool import Pool
 from corral.runner.acp.questions import open_questions
@@ -270,7 +270,7 @@ class AcpRun(BaseRun):
         if result.outcome not in (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO):
             return result
         may_retry = self._plan.auto_continue and not self.ending
-        result = add_facts(result, made_progress=conversation.work.has_progress)
+        result = add_progress(result, has_ended_call=conversation.work.has_progress)
         if result.outcome == RunOutcome.AGENT_ERROR:
             retried = allow_retry(result) if may_retry else result
             prompt = conversation.current

@@ -38,7 +38,7 @@ from corral.runner.vendors.session_files import (
     read_entries,
     read_prompt,
 )
-from corral.runner.vendors.work_signs import Sign, Turn
+from corral.runner.vendors.work_signs import Review, Sign, Turn
 
 NAME: Final = "@agentclientprotocol/claude-agent-acp"
 SHARED_RULES: Final = ".claude/settings.json"
@@ -62,6 +62,9 @@ _FALLBACK_NOTICE: Final = (
     "\n\n> **Auto mode unavailable:** the selected model does not support Auto mode; "
     "using Accept edits instead.\n\n"
 )
+_NO_VERDICT: Final = re.compile(r"(Classifier|Auto mode( is)?) unavailable")
+# Its words for a call that the check cannot judge. An error of the check's server may still pass.
+_NEVER_A_VERDICT: Final = re.compile(r"(?<!\(error\)), so auto mode.*is a hard failure")
 _OWN_TEXTS: Final = ("<command-", "<local-command-", "<bash-", "<task-", "[Request interrupted")
 # The adapter reports each argument once it is written. No tool can run with only these.
 _INSUFFICIENT_ARGUMENTS: Final = {
@@ -371,6 +374,17 @@ class Claude(Vendor):
 
     def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
         return str(data.get("errorKind") or "")
+
+    def read_review(self, update: Mapping[str, Any]) -> Review | None:
+        """It reports only denials."""
+        tool = as_object(as_object(update.get("_meta")).get("claudeCode"))
+        denial = as_object(tool.get("toolResponse"))
+        if update.get("status") != "failed" or denial.get("decisionReasonType") != "classifier":
+            return None
+        error = f"{denial.get('decisionReason')}: {denial.get('message')}"
+        if _NO_VERDICT.match(error) and not _NEVER_A_VERDICT.search(error):
+            return Review(error=error)
+        return Review()
 
     def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
         match as_object(update.get("_meta")).get("_claude/rateLimit"):  # not in a first prompt

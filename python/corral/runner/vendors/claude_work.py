@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from corral.core.shapes import as_object
+from corral.core.shapes import as_list, as_object
 from corral.core.wire.status_facts import RESET_MAX_MS, read_number
 from corral.core.wire.work import WorkKind
 from corral.runner.vendors import claude_shell
@@ -48,10 +48,17 @@ def read_sdk_message(message: Mapping[str, Any]) -> list[Sign]:
             return [Turn.ENDED]
         case {"subtype": "session_state_changed"}:
             return [Turn.STARTED]
+        case {"type": "result", "terminal_reason": "completed"} if _has_unchecked_call(message):
+            return []  # it is marked as an error, but has the model's answer
         case {"type": "result", "is_error": True, "result": str(error)}:
             is_own = as_object(message.get("origin")).get("kind") in OWN_ORIGINS
             return [TurnFailed(error, is_own, str(message.get("api_error_code") or ""))]
     return []
+
+
+def _has_unchecked_call(result: Mapping[str, Any]) -> bool:
+    denials = map(as_object, as_list(result.get("permission_denials")))
+    return any("auto_mode_unchecked" in denial for denial in denials)
 
 
 def _read_task(key: str, task: Mapping[str, Any]) -> list[Sign]:

@@ -48,13 +48,15 @@ from corral.runner.vendors.session_files import (
     read_prompt,
 )
 from corral.runner.vendors.settings_files import read_settings
-from corral.runner.vendors.work_signs import Sign, TurnFailed
+from corral.runner.vendors.work_signs import Review, Sign, TurnFailed
 
 NAME: Final = "@agentclientprotocol/codex-acp"
 _HOME: Final = ("CODEX_HOME", ".codex")
 _ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
 _QUOTA_CODE: Final = "-32003 "  # since adapter 2.14, which sends no `codexErrorInfo` with it
 _OF_SUBAGENT: Final = {"corral": "subagent"}
+_REVIEW_ID: Final = "guardian_assessment:"
+_REVIEW_FAILED: Final = "Automatic approval review failed: "
 _EXIT_CODE: Final = "1001 "
 _DIFF_MAX_BYTES: Final = 1024 * 1024  # the adapter leaves out a larger one
 _OUTSIDE_SANDBOX: Final = "It runs outside Codex's sandbox."
@@ -428,6 +430,25 @@ class Codex(Vendor):
         if is_marked and len(sources) == len(targets):
             return dict(zip(sources, targets, strict=True))
         return {}
+
+    def read_review(self, update: Mapping[str, Any]) -> Review | None:
+        """A failed review is `denied` too, but only a verdict has a level of risk."""
+        if _REVIEW_ID not in str(update.get("toolCallId")):
+            return None
+        event = as_object(update.get("rawOutput") or update.get("rawInput"))
+        review = as_object(event.get("review"))
+        call_id = str(event.get("targetItemId"))
+        rationale = str(review.get("rationale"))
+        match review.get("status"):
+            case "approved":
+                return Review(is_approved=True)
+            case "timedOut":
+                return Review(error="the review timed out", call_id=call_id)
+            case "denied" if not review.get("riskLevel") and rationale.startswith(_REVIEW_FAILED):
+                return Review(error=rationale.removeprefix(_REVIEW_FAILED), call_id=call_id)
+            case "denied" | "aborted":
+                return Review()
+        return None
 
     def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
         if text.startswith(_QUOTA_CODE):

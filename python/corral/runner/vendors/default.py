@@ -11,7 +11,7 @@ from typing import Any, ClassVar, NamedTuple
 from corral.runner.vendors.providers import ANY_PROVIDER, PROVIDERS, Endpoint, find_key_provider
 from corral.runner.vendors.session_files import SessionFile, Visit
 from corral.runner.vendors.settings_files import read_settings
-from corral.runner.vendors.work_signs import Sign
+from corral.runner.vendors.work_signs import Review, Sign
 
 # The MCP server and the tool with which an isolated agent asks for hosts.
 HOST_SERVER = "corral-network"
@@ -402,6 +402,10 @@ class Vendor:
     def read_error_code(self, text: str, data: Mapping[str, Any]) -> str:
         """Return the agent's own code for an error, for `core.failures.classifier`."""
         return ""
+
+    def read_review(self, update: Mapping[str, Any]) -> Review | None:
+        """Return what the agent itself, and not its model, reports of an automatic review."""
+        return None
 
     def read_limit(self, update: Mapping[str, Any]) -> tuple[str, object] | None:
         """Return the kind and Unix reset time of a usage limit. Both are empty once it is over."""

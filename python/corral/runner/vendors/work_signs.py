@@ -41,6 +41,14 @@ class TurnFailed(NamedTuple):
     code: str = ""  # the provider's
 
 
+class Review(NamedTuple):
+    """The end of a call's automatic review. With an `error`, the call was not judged."""
+
+    is_approved: bool = False
+    error: str = ""
+    call_id: str = ""  # if the agent may announce the call only after its review
+
+
 class Turn(Enum):
     """The agent's model works on a prompt, or on a turn that the agent has started by itself."""
 

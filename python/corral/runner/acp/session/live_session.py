@@ -182,6 +182,7 @@ class Session:
                 prompt.transcript.remove_ending(last_text)
             raise
         finally:
+            review_error = connection.signs.take_review_error()
             with contextlib.suppress(OSError):  # a full disk must not cost the reply
                 self.settings.save()
         hidden = connection.vendor.find_hidden_error(prompt.last_chunk)
@@ -189,6 +190,8 @@ class Session:
             prompt.transcript.remove_ending(hidden)
             raise connection.read_error(hidden)
         stop_reason = str(response.get("stopReason"))
+        if review_error and stop_reason == "end_turn" and prompt.follow_up is None:
+            raise review_error
         if stop_reason == "end_turn" and connection.vendor.writes_after_response:
             await prompt.wait_for_trailing_text()
         return stop_reason
