@@ -43,6 +43,7 @@ class Reactions:
                     prompt.is_end_reported = True  # the request's own notice says it
                     self.late.transcript.remove_ending(error)
                 case TurnFailed(error) if is_late:
+                    self.connection.signs.reviews.take_failure()  # one notice is enough
                     unfinished_tasks.store_task(self.workplace.channel, self.account.cause.task)
                     self.late.post_failure(error, self._build_failure(error))
                 case TurnFailed(error, is_own=True) if self.late.enabled:

@@ -64,7 +64,9 @@ _FALLBACK_NOTICE: Final = (
 )
 _NO_VERDICT: Final = re.compile(r"(Classifier|Auto mode( is)?) unavailable")
 # Its words for a call that the check cannot judge. An error of the check's server may still pass.
-_NEVER_A_VERDICT: Final = re.compile(r"(?<!\(error\)), so auto mode.*is a hard failure")
+_NEVER_A_VERDICT: Final = re.compile(
+    r"(?<!\(error\)), so auto mode.*is a hard failure|does not run for this session"
+)
 _OWN_TEXTS: Final = ("<command-", "<local-command-", "<bash-", "<task-", "[Request interrupted")
 # The adapter reports each argument once it is written. No tool can run with only these.
 _INSUFFICIENT_ARGUMENTS: Final = {

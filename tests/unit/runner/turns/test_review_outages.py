@@ -89,3 +89,12 @@ async def test_an_outage_of_the_review_in_the_agents_own_turn_keeps_its_text(run
     runner.table.handle(Forget(message.turn, 1))
     notice = (await runner.wait_for(Late)).result
     assert list_events(notice.outcome, notice.failure) == OUTAGE
+
+
+@pytest.mark.suite("ci")
+async def test_claude_may_end_the_turn_itself_and_a_lasting_error_still_counts(runner):
+    await runner.start(command=CLAUDE, auto_continue=True)
+    stop = deny_as_claude("Auto mode unavailable — stopped after repeated responses")
+    result = await runner.run(f"{stop}\nerror Auto mode is unavailable — no safety verdict")
+    assert list_events(result.outcome, result.failure) == OUTAGE
+    assert (await runner.run(f"{CLAUDE_DOWN}\nerror invalid API key")).failure.kind == "login"

@@ -7,6 +7,7 @@ from typing import Any
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.failures.kinds import Kind
 from corral.core.shapes import as_object, read_text
 from corral.runner import crashpoints
 from corral.runner.acp import errors
@@ -180,6 +181,11 @@ class Session:
             last_text = read_text(prompt.last_chunk).strip()
             if last_text and last_text in error.diagnosis:
                 prompt.transcript.remove_ending(last_text)
+            # After ten failed reviews, Claude ends the turn with an error of its own.
+            is_vague = error.failure.kind in (Kind.SERVER, Kind.UNKNOWN)
+            review_error = connection.signs.take_review_error()
+            if review_error and is_vague and not error.failure.resets_at_ms:
+                raise review_error from error
             raise
         finally:
             review_error = connection.signs.take_review_error()
