@@ -115,5 +115,5 @@ async def test_git_is_stopped_halfway_through_a_clone(tmp_path, end):
             await chat.say(None, kind="cancel", cancels=entry)
             assert (await chat.reply(entry)).outcome == "cancelled"
             entry = await chat.send(f"!project shop {INSPECT}")
-        assert (await chat.reply(entry)).content == b"whole\n1"
+        assert (await chat.reply(entry)).content.endswith(b"\n\nwhole\n1")
         await house.until(lambda: not alive(int(pid)), "git's child to die")

@@ -203,8 +203,7 @@ class Checkouts:
                 excess -= 1
         if excess > 0:
             detail = (
-                "all checkouts are in use or have uncommitted or unpushed work, "
-                "or pushed work that the remote did not confirm; "
+                "all checkouts are in use or have work that the remote did not confirm; "
                 "finish some in other conversations, or ask the operator to run `corral clones` "
                 "or raise checkouts_max"
             )

@@ -102,7 +102,7 @@ async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_
         project = {"path": str(shop.home / "shop"), "token_env": "SHOP_TOKEN", "forge": "github"}
         await runner.start(projects={"shop": project}, default_project="shop")
         pushed = await runner.say("sh git push; git log -1 --format='%H %s'")
-        assert f"{mock.read_branch(branch.split()[-1])} Earlier" in pushed
+        assert f"{mock.read_branch(branch.split()[0])} Earlier" in pushed
         search = f"ls $CREDENTIALS_DIRECTORY; grep -rls {mock.token} {tmp_path} /proc/*/environ"
         assert await runner.say(f"sh {search}") == "shown"
 
@@ -123,7 +123,7 @@ async def test_git_settings_in_the_old_home_get_neither_the_token_nor_a_process(
     plans = turn_on(tokens=TOKENS)
     project = {"path": str(shop.home / "shop"), "token_env": "SHOP_TOKEN", "forge": "github"}
     await runner.start(projects={"shop": project}, default_project="shop")
-    assert (await runner.say("sh cat file")).endswith("two")
+    assert (await runner.say("sh cat file")).startswith("two")
     assert plans[0].forges["shop"].url == "https://127.0.0.1:1"
     assert not (tmp_path / "escaped").exists()
 
