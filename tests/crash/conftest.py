@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from tests.contract.conftest import at_point, live  # noqa: F401
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.chain.live import LiveChain, open_live_chain
 from tests.harness.inbound.pool import Pool, default_jobs

@@ -7,21 +7,20 @@ would without the fault.
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from blockbuster import BlockBuster
 
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Classified
 from corral.bridge.ledger.database import Target
-from corral.core import crashpoints
 from corral.local.servers.postgres import PORT, SUPERUSER, PostgresServer, find_postgres
 from corral.local.servers.wait import WaitTimeoutError, at
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import incoming
+from tests.contract.conftest import AtPoint
 from tests.harness import postgres
 from tests.harness.bridge.cases import (
     ASK,
@@ -58,32 +57,6 @@ def server() -> Iterator[PostgresServer]:
 @pytest.fixture(scope="module")
 def ledger(server: PostgresServer) -> Target:
     return asyncio.run(postgres.create(server, "ledger"))
-
-
-AtPoint = Callable[[str, int, Callable[[], object]], None]
-
-
-@pytest.fixture
-def at_point(blockbuster: BlockBuster) -> Iterator[AtPoint]:
-    """The action happens, whole, at the n-th pass of a point in this process."""
-
-    def set_up(point: str, nth: int, action: Callable[[], object]) -> None:
-        passes = 0
-
-        def passed(name: str) -> None:
-            nonlocal passes
-            passes += name == point
-            if name == point and passes == nth:
-                blockbuster.deactivate()
-                try:
-                    action()
-                finally:
-                    blockbuster.activate()
-
-        crashpoints.set_observer(passed)
-
-    yield set_up
-    crashpoints.disarm()
 
 
 async def play(bridge: Bridge, case: Case, ledger: Target) -> list[str]:
@@ -127,7 +100,7 @@ async def test_postgres_is_killed_at_each_boundary(
         killed.append(kill.point)
         server.start()
 
-    at_point(kill.point, kill.nth, restart)
+    at_point(kill.point, restart, kill.nth)
     async with Bridge(ledger, **{"lease_s": 60.0, **kill.case.policy}) as bridge:
         wrong = await play(bridge, kill.case, ledger)
     assert killed == [kill.point]

@@ -6,8 +6,6 @@ restarted. The session retries its reply until it is accepted.
 
 import asyncio
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -30,13 +28,6 @@ KILLS = [
     ("cowboy.answer.committed", f"{RUNNER}+self"),
     ("runner.wake.withdrawn", TAMQ),
 ]
-
-
-@pytest.fixture
-def live(tmp_path: Path) -> Iterator[Live]:
-    with Live(tmp_path) as made:
-        made.tamq.start()
-        yield made
 
 
 async def kept_up(live: Live, house: House) -> None:
