@@ -16,7 +16,7 @@ CAUTION_S = 30  # the wait after a kill, or after a limit's reset
 BACKOFF_S = (120, 600, 1_800, 3_600)
 ROUNDING_S = 60  # an agent may give a reset only to the minute
 
-# The limits that the guarantees name. Each has a fixed night, which fails when it is closed.
+# Each known failure has a fixed night, which fails once the product is right.
 TIMER_REVIVES_TASK = "an earlier task's timer made the model continue a stopped task"
 RETRY_ANSWERS_AGAIN = "the agent finished during the wait, and the retry answered again"
 MESSAGE_PASSES_OWN_TURN = "the queued message did not wait for the retry of the agent's own turn"
@@ -107,7 +107,9 @@ def check_retries(night: Evidence) -> Iterator[str]:
         if len(answers) > 1:
             yield f"{request.subject} was answered twice"
     for first, second in pairwise(night.search(WAITS).select("posted", "main", "!retry", "")):
-        if not night.after(first.at).before(second.at).select("did", "due", "!retry"):
+        between = night.after(first.at).before(second.at)
+        # The turn of an earlier task's timer may fail too, and has its own retry.
+        if not (between.select("did", "due", "!retry") or between.select("fired", EARLIER_TIMER)):
             yield "a second retry was announced while the first one waited"
 
 
@@ -124,13 +126,18 @@ def check_silence(night: Evidence) -> Iterator[str]:
             yield f"nobody learnt that {step} had ended"
 
 
+def _has_timer(earlier: Evidence) -> bool:
+    return bool(earlier.select("set")) and not earlier.select("fired")
+
+
 def _needs_person(night: Evidence) -> bool:
     """Whether the manual lets this night's task end unfinished."""
     if night.select("did", "!stop", "!new", "later") or night.select("refused", "incurable"):
         return True
     for kill in night.select("did", *KILLS):
         earlier = night.before(kill.at)
-        if earlier.list_unfinished() and not _is_waiting(earlier):
+        has_work = earlier.list_unfinished() or _has_timer(earlier)
+        if has_work and not _is_waiting(earlier):
             return True
     return False
 
@@ -170,7 +177,8 @@ def _has_background_work(earlier: Evidence) -> bool:
     """Whether such work ran, or the agent had yet to learn of its end."""
     ends = earlier.select("finished", *BACKGROUND)
     is_unheard = any(not earlier.after(end.at).select("heard", end.subject) for end in ends)
-    return is_unheard or not earlier.list_unfinished().isdisjoint(BACKGROUND)
+    has_command = not earlier.list_unfinished().isdisjoint(BACKGROUND)
+    return is_unheard or has_command or _has_timer(earlier)
 
 
 # What a notice says, and what must have come before it.

@@ -28,6 +28,7 @@ def judge(story):
         f"{STOP}; did !retry; {END}",
         f"{LATE}; heard main_tests",
         f"{LATE}; posted main `step main_tests` has ended.",
+        "did main; set main_timer; did restart; posted main Its background work was running",
         "did main; started main_build; did restart; posted main because a command was running",
     ],
 )
