@@ -35,6 +35,8 @@ class HomeLookup(Protocol):
 
     plan: HomesPlan
 
+    def has_home(self, channel: "Channel") -> bool: ...
+
     def enter(
         self, plan: "ProgramPlan", channel: "Channel | None"
     ) -> "tuple[ProgramPlan, Launcher]": ...

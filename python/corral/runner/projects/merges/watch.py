@@ -192,7 +192,8 @@ class MergeWatch:
         return await self._finder.is_unchanged()
 
     async def _find_fate(self) -> None:
-        self._seen = seen = []  # a request that begins or ends meanwhile discards this list
+        seen: list[str] = []
+        self._seen = seen  # a request that begins or ends meanwhile discards this list
         branches = await read_branches(self._clone)
         bases = branches.list_bases(self._base_branch)
         push = branches.find_push(self._clone, self.read_branch(), bases, self._state.push)
