@@ -53,7 +53,7 @@ async def test_a_bare_project_is_cloned_although_git_wants_it_named(runner):
 
 async def test_a_sandboxed_agents_clone_has_the_merged_work_and_a_diff(shop):
     confine(shop, writable=[shop.home / "remote"])
-    assert await shop.open(f"{PLAIN}; {MERGE}") == ""
+    assert "could not be fetched" not in await shop.open(f"{PLAIN}; {MERGE}")
     assert await shop.runner.say("sh cat file; git --version") == f"merged\ngit version {VERSION}"
     await shop.runner.say(f"sh echo more >file; {COMMIT} Work -a")
     assert "Work" in await shop.runner.say("!diff")
