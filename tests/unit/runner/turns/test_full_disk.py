@@ -189,7 +189,7 @@ print((before.free_bytes - disk.measure().free_bytes) // MIB)
 """
 
 
-@pytest.mark.suite("ci")
+@pytest.mark.suite("full")
 @pytest.mark.parametrize("layout", ["", "--mixed"])
 def test_on_btrfs_a_write_counts_before_it_is_flushed(tmp_path, layout):
     if os.geteuid() != 0 or not Path("/sbin/mkfs.btrfs").exists():
