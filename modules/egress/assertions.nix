@@ -53,10 +53,12 @@ let
     agent:
     let
       bridge = config.services.a2a-bridge or { enable = false; };
-      isOnePerson = users: users != null && lib.length users == 1 && !lib.hasInfix "*" (lib.head users);
+      isOnePerson =
+        users: users != null && lib.length users == 1 && !lib.hasInfix "*" (lib.head users);
     in
     if bridge.enable && bridge.agents ? ${agent} then
-      isOnePerson bridge.settings.allowed_senders || isOnePerson bridge.agents.${agent}.allowed_senders
+      isOnePerson bridge.settings.allowed_senders
+      || isOnePerson bridge.agents.${agent}.allowed_senders
     else
       !(config.services.a2a-gateway.enable or false);
 
