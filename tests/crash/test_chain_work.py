@@ -57,9 +57,9 @@ class Chat(Room):
 
     async def serve(self, name, *steps):
         """Start a command in the background, and return its pid."""
-        word = uuid.uuid4().hex
+        word = f"w{uuid.uuid4().hex}"
         await self.ask("\n".join([word, run_call(name, SLEEP), *steps]))
-        return (await self.final(word))["body"].split()[1]
+        return next(part for part in (await self.final(word))["body"].split() if part.isdigit())
 
 
 class WorkChain(StubChain):

@@ -76,6 +76,7 @@ async def test_a_report_waits_for_the_daemon_and_follows_its_reply(tmp_path):
         (question,) = await chat.late(1)
         assert (await house.outbox("a2a"))[0].content == b"I will report."
         await chat.answer(question, "yes")
+        await chat.late(2)  # the spool is also empty before the agent has written its report
         assert await settled(chat) == ["input_required", b"ran deploy"]
 
 
