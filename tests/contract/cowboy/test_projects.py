@@ -187,4 +187,5 @@ async def test_an_empty_repository_is_cloned(tmp_path):
     async with house_with(scripted(tmp_path, projects=projects, default_project="shop")) as house:
         await house.start()
         reply = await AgentChannel(house).say("sh git branch --show-current")
-        assert b"has no commits.)\n\ncorral/" in reply.content
+        assert reply.content.startswith(b"corral/")
+        assert reply.content.endswith(b"has no commits.)")

@@ -83,6 +83,7 @@ def seen(monkeypatch):
     return event
 
 
+@pytest.mark.variant("end")
 @pytest.mark.parametrize("end", [DELETE, "true"], ids=["deleted", "kept"])
 @pytest.mark.parametrize("kind", MERGES)
 async def test_each_day_starts_from_the_merge(shop, kind, end):
@@ -447,6 +448,7 @@ def break_checkout(shop, damage, status=1):
         exec {git} "$@"'""")
 
 
+@pytest.mark.variant("end")
 @pytest.mark.parametrize("end", [DELETE, "true"], ids=["same-branch", "new-branch"])
 @pytest.mark.parametrize("kind", FAILED_WRITES)
 async def test_a_checkout_that_switches_without_its_files_is_undone(shop, kind, end):
