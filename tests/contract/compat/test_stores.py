@@ -227,7 +227,7 @@ def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
         process.kill()
     wait.until(lambda: not left_behind(str(base)), WAIT_S, "the release's processes to exit")
     # Since 0.5 a question has a file, so the next runner closes it. A late yes is then a job.
-    is_recorded = any(Path(release).glob("corral/cowboy/runner/**/unanswered.py"))
+    is_recorded = any(Path(release).glob("corral/**/unanswered.py"))
     with new.up("--bridge"):
         if is_recorded:
             asyncio.run(until_jobs(base, 3, 3))
