@@ -46,9 +46,8 @@ def sample_restores(first, in_ci):
 
 
 def read_version(import_root):
-    return re.search(r'__version__ = "(.*)"', Path(import_root, "corral/__init__.py").read_text())[
-        1
-    ]
+    text = Path(import_root, "corral/__init__.py").read_text()
+    return re.search(r'__version__ = "(.*)"', text)[1]
 
 
 def extract_release(name, folder, *paths):
