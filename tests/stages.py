@@ -75,7 +75,7 @@ STAGES = (
     Stage("unit", 1200, 7),
     Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200, 3),
-    Stage("crash", 10800, 17, spare_workers=1),
+    Stage("crash", 10800, 17, spare_workers=2),
     Stage("agents", 10800, 15, spare_workers=3),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.

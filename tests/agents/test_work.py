@@ -20,6 +20,7 @@ from corral.local.stack.gateway import SOURCE
 from corral.runner.acp.output.late_output import REPORT_GRACE_S
 from corral.runner.acp.work.work_log import STARTED
 from corral.runner.sandbox.confinement import SandboxPlan
+from tests import suites
 from tests.agents.test_sandbox import NOBODY
 from tests.agents.test_turns import PRESETS, share_channels
 from tests.crash.test_chain_acp import GHOST
@@ -152,9 +153,8 @@ class WorkChain(ChainStack):
 
 
 # A sandbox changes how the runner sees processes and how they die, so those tests repeat there.
-also_sandboxed = pytest.mark.parametrize(
-    "chain", ["claude", "codex", "claude-sandbox", "codex-sandbox"], indirect=True
-)
+SANDBOXED = suites.mark_variants(["claude-sandbox", "codex-sandbox"], every=2)
+also_sandboxed = pytest.mark.parametrize("chain", ["claude", "codex", *SANDBOXED], indirect=True)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=["claude", "codex"])
@@ -300,7 +300,7 @@ async def test_a_kill_after_claude_has_stopped_its_server_is_retried(chain, chat
 
 
 @also_sandboxed
-@pytest.mark.variant("kind")
+@pytest.mark.variant("kind", "victim")
 @pytest.mark.parametrize("kind", [in_background, in_subagent])
 @pytest.mark.parametrize("victim", ["program", "adapter", "runner"])
 async def test_nothing_is_called_finished_without_its_marker(chain, chat, rng, kind, victim):

@@ -24,6 +24,7 @@ from corral.demo.workload import send_all
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Options
 from corral.runner.supervision import processes
+from tests import suites
 from tests.harness.inbound import boundaries
 from tests.harness.inbound.trial import Trial, edit_for, launch_for
 
@@ -102,7 +103,10 @@ class House:
         return Counter((seen.source, seen.in_reply_to) for seen in self.board.seen.values())
 
 
-@pytest.fixture(params=[("redis", 3), ("valkey", 2)], ids=lambda param: f"{param[0]}-{param[1]}")
+SERVERS = [("redis", 3), ("valkey", 2)]
+
+
+@pytest.fixture(params=suites.mark_servers("house", SERVERS), ids=str)
 async def house(request: pytest.FixtureRequest) -> AsyncIterator[House]:
     server, protocol = request.param
     trial = Trial("disaster", 1, server=server, protocol=protocol)

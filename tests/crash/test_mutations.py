@@ -30,6 +30,7 @@ def test_planted_bug_is_caught(trial: Trial, trials: Trials) -> None:
     pytest.fail(f"not caught; found: {found}")
 
 
+@pytest.mark.variant(every=3)
 @pytest.mark.parametrize("trial", HONEST, ids=lambda trial: trial.name)
 def test_same_trial_without_the_bug(trial: Trial, trials: Trials) -> None:
     trials.judge(trial)

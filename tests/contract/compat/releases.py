@@ -31,11 +31,14 @@ def list_since(first):
 def sample_since(first, *marks):
     """Return the releases since `first` as a journey's parameters, with the marks on the newest.
 
-    Every run starts from the first, which introduced the journey's data, and from the newest.
+    Every run starts from the first, which introduced the journey's data.
     """
+    later = pytest.mark.variant(every=6)
     *earlier, newest = list_since(first)
-    between = suites.mark_variants(earlier[1:], every=4)
-    return [*earlier[:1], *between, pytest.param(newest, marks=marks)]
+    if not earlier:
+        return [pytest.param(newest, marks=marks)]
+    between = [pytest.param(name, marks=later) for name in earlier[1:]]
+    return [first, *between, pytest.param(newest, marks=marks or later)]
 
 
 def sample_restores(first, in_ci):

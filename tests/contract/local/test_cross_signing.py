@@ -115,6 +115,7 @@ async def account(request, reachable):
         yield AccountSetup(Shell(reachable), (mas or server).url, mas, exits)
 
 
+@pytest.mark.variant("command")
 @pytest.mark.parametrize("account", ["stock", "mas"], indirect=True)
 @pytest.mark.parametrize("command", ["up", "service install"])
 async def test_a_yes_gives_a_chat_that_a_strict_app_trusts(account, command):

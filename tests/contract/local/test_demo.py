@@ -26,6 +26,7 @@ ENDS_WITHIN_S = 30.0
 PATIENCE_S = 60.0
 
 
+@pytest.mark.variant("number")
 @pytest.mark.parametrize("after_ms", [0, 2, 5, 12, 40])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupt_stops_the_demo_while_readers_connect(

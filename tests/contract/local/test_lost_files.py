@@ -16,6 +16,7 @@ from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from corral.local.stack.topology import passable_base
 from corral.local.stack.trial_room import find_room
+from tests import suites
 from tests.contract.compat.releases import extract_release
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.bridge.homeserver import ready_to_start
@@ -83,7 +84,7 @@ def overwrite(path):
     path.write_bytes(b"garbage" * 1_000)
 
 
-each_loss = pytest.mark.parametrize("lose", [remove, empty])
+each_loss = pytest.mark.parametrize("lose", suites.mark_variants([remove, empty], "lose"))
 
 
 @contextmanager
@@ -276,6 +277,7 @@ def test_the_stores_of_a_release_without_the_list_are_protected(tmp_path):
             reset(shell)
 
 
+@pytest.mark.variant(every=2)
 @pytest.mark.parametrize(
     "moment",
     [

@@ -87,6 +87,7 @@ async def test_the_next_clone_has_a_squash_merge_whose_branch_is_deleted(shop, s
     assert shop.run("git log -2 --format=%s") == "Merged\nTwo"
 
 
+@pytest.mark.variant("is_confined")
 @pytest.mark.parametrize("is_confined", [False, True])
 @pytest.mark.parametrize("kind", ["shallow", "blobless", "mirror", "other-name"])
 async def test_other_kinds_of_source_get_the_merged_work(shop, kind, is_confined):
