@@ -22,7 +22,12 @@ from corral.core.system import sockets
 from corral.core.text import storable
 from corral.runner.active_runs import RunTable
 from corral.runner.environment import Inheritance
-from corral.runner.prerequisites import find_missing, find_outdated, refuse_exposed_tokens
+from corral.runner.prerequisites import (
+    find_forks,
+    find_missing,
+    find_outdated,
+    refuse_exposed_tokens,
+)
 from corral.runner.projects.rights import find_restrictions
 from corral.runner.protocol import messages as protocol
 from corral.runner.protocol import restart_lock
@@ -222,7 +227,8 @@ class _Runner:
         search_path = storable(options.inheritance.variables.get("PATH", ""))
         outdated = find_outdated(options.plans.values(), options.inheritance)
         restrictions = find_restrictions(options.plans.values())
-        warnings = [*outdated, *restrictions, *self._list_script_warnings()][:FAULTS_MAX]
+        forks = find_forks(options.inheritance)
+        warnings = [*outdated, *restrictions, *forks, *self._list_script_warnings()][:FAULTS_MAX]
         all_faults = [*faults, *self._list_disk_faults()]
         report = Report(search_path=search_path, faults=all_faults, warnings=warnings)
         if report == self._reported:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from corral.core import files
-from corral.core.diagnosis.findings import Finding, fault
+from corral.core.diagnosis.findings import Finding, fault, warning
 from corral.core.errors import ConfigError, CorralError
 from corral.core.system.mounts import is_usable_folder
 from corral.core.text import storable
@@ -54,6 +54,18 @@ def find_outdated(plans: Iterable[Plan], inheritance: Inheritance) -> list[Findi
             if plan.auto_continue:
                 findings += check_retries(plan.command, search_path)
     return list(dict.fromkeys(findings))
+
+
+def find_forks(inheritance: Inheritance) -> list[Finding]:
+    """Return one warning for each project whose pull requests a person must open."""
+    findings = []
+    for name, forge in inheritance.forge_plans.items():
+        if forge.followed:
+            from corral.runner.forge.remotes import FORK_HINT, describe_fork
+
+            text = storable(describe_fork(forge.repository, forge.followed))
+            findings.append(warning(f"base of {name}", "base_outside_fork", text, FORK_HINT))
+    return findings
 
 
 def refuse_exposed_tokens(plans: Iterable[Plan], inheritance: Inheritance) -> None:

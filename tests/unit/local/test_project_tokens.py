@@ -8,8 +8,12 @@ from corral.core.errors import CorralError
 from corral.local import service, unit_file, up_options
 from corral.local.config import key_copies
 from corral.local.push_access import parse_server
+from corral.runner.environment import Inheritance
 from corral.runner.forge.remotes import plan_forge
 from corral.runner.network.hosts import Host, parse_url
+from corral.runner.prerequisites import find_forks
+from corral.runner.protocol.forge_route import find_upstream
+from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from tests.harness.agents.lab import write
 from tests.harness.forge.gitea import run_gitea
 from tests.harness.forge.mocks import GitHubMock
@@ -63,6 +67,9 @@ def test_the_remote_tells_where_the_token_goes(remote, settings, expected):
         (f"{FLAGS} --project-token=other=T", "no project 'other'"),
         (f"{FLAGS} --project-token=shop={TOKEN}", "takes NAME=VARIABLE"),
         (f"{FLAGS} --project-token=shop=UNSET", "UNSET is not set"),
+        (f"{FLAGS} --project-forge=gitea", "takes NAME=KIND"),
+        (f"{FLAGS} --project-forge=other=gitea", "--project-forge: there is no project"),
+        (f"{FLAGS} --project-forge-url=shop=https://{TOKEN}@x.test", "without a login"),
     ],
 )
 def test_a_wrong_setting_is_named(configure, shop, flags, error):
@@ -72,10 +79,60 @@ def test_a_wrong_setting_is_named(configure, shop, flags, error):
 
 
 @pytest.mark.parametrize("remote", ["git@x.test:a/b", "http://x.test/a/b"])
-def test_a_first_start_says_where_to_name_your_own_server(configure, shop, remote):
+def test_one_command_names_your_own_server(configure, shop, remote):
     run_script(f"git remote set-url origin {remote}", shop)
-    with pytest.raises(CorralError, match=r"corral\.toml.*without --project-token"):
+    with pytest.raises(CorralError) as raised:
         configure(f"{FLAGS} {AGENT}").check_agents()
+    assert "--project-forge shop=KIND" in str(raised.value)
+    assert "--project-forge-url shop=URL" in str(raised.value)
+    flags = "--project-forge=shop=gitea --project-forge-url=shop=https://x.test:3000/"
+    configuration = configure(f"{FLAGS} {flags} {AGENT}")
+    forge = configuration.description.agents["scout"].forges["shop"]
+    assert (forge.kind, forge.url, forge.repository) == ("gitea", "https://x.test:3000", "a/b")
+    assert 'forge = "gitea"' in configuration.text
+
+
+FORK = """git remote add upstream https://github.com/big/shop
+git update-ref refs/remotes/upstream/main HEAD"""
+FOLLOW = "git branch -qu upstream/main"
+PUSH_URL = "git config remote.origin.pushurl git@github.com:acme/shop"
+
+
+@pytest.mark.parametrize(
+    ("script", "base_branch", "is_refused"),
+    [
+        (FOLLOW, "", True),
+        ("git branch -qt old upstream/main", "", False),
+        *[
+            pytest.param(*case, marks=pytest.mark.suite("ci"))
+            for case in [
+                (f"{FOLLOW}; git switch -qc wip", "", True),
+                ("git switch -qc wip upstream/main", "", True),
+                ("git remote set-url origin git@github.com:big/shop; " + PUSH_URL, "", True),
+                (f"{FOLLOW}; git remote set-url upstream https://mirror.test/big/shop", "", False),
+                (f"{FOLLOW}; git remote set-url upstream https://github.com/Acme/shop", "", False),
+                (":", "upstream/main", True),
+                (FOLLOW, "main", True),
+                (FOLLOW, "origin/main", False),
+            ]
+        ],
+    ],
+)
+def test_the_start_names_a_base_in_another_repository(
+    configure, shop, tmp_path, capsys, script, base_branch, is_refused
+):
+    run_script(f"set -e; {FORK}; {script}", shop)
+    project = f'path = "~/shop", token_env = "SHOP_TOKEN", base_branch = "{base_branch}"'
+    table = f'kind = "acp"\ncommand = ["cat"]\nisolate = true\nprojects.shop = {{ {project} }}'
+    write(tmp_path / "up/corral.toml", f"[agents.scout]\n{table}\n")
+    configuration = configure("")
+    configuration.check_agents()
+    told = " ".join(capsys.readouterr().err.split())
+    assert ("/main in big/shop, and the token is for the fork acme/shop" in told) == is_refused
+    stored = configuration.description.agents["scout"].sandbox_plan.format_json()
+    runner = Inheritance({}, sandbox=Sandbox(SandboxPlan.parse_json(stored)))
+    assert bool(find_upstream(runner.forges["shop"], "main")) == is_refused
+    assert bool(find_forks(runner)) == is_refused
 
 
 def test_a_remote_that_an_agent_can_change_gets_no_token(configure, shop, tmp_path):

@@ -123,7 +123,7 @@ CODES: Final[Mapping[Kind, str]] = {
         invitation_unaccepted person_unknown preset_expanded project_restricted
         command_needs_shell device_unsigned eviction_on file_exposed not_serving_here
         redis_too_old replicas_unconfirmed secret_readable sender_not_registered
-        timeout_mismatch token_in_the_clear url_invalid user_id_case
+        timeout_mismatch token_in_the_clear url_invalid user_id_case base_outside_fork
     """,
     Kind(reason="It happens in normal use, and work goes on."): """
         clock_jumped egress_denied queue_nearly_full tasks_nearly_full unit_restarting

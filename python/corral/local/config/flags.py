@@ -104,6 +104,20 @@ def _add_workspace_options(add: Callable[..., object]) -> None:
         metavar="NAME=VARIABLE",
         help="push and open pull requests with this token, which it never gets; needs --isolate",
     )
+    add(
+        "--project-forge",
+        action="append",
+        default=[],
+        metavar="NAME=KIND",
+        help="for a token on your own server: github, gitlab or gitea, which includes Forgejo",
+    )
+    add(
+        "--project-forge-url",
+        action="append",
+        default=[],
+        metavar="NAME=URL",
+        help="that server's web address, if the remote does not tell",
+    )
     add("--default-project", metavar="NAME", help="where new conversations start")
     add("--shared-memory", action="store_true", help="let it keep notes across conversations")
 
@@ -180,16 +194,23 @@ def patch_settings(table: Tables, given: argparse.Namespace, *, merges: bool) ->
 
 
 def _read_tokens(table: Tables, given: argparse.Namespace) -> Tables:
-    """Return the table's `projects` if --project-token changes them."""
+    """Return the table's `projects` if a flag for a token or its forge changes them."""
     variables = projects.read_token_options(getattr(given, "project_token", ()))
-    if not variables:
+    kinds = projects.read_forge_options(getattr(given, "project_forge", ()))
+    urls = projects.read_forge_url_options(getattr(given, "project_forge_url", ()))
+    if not (variables or kinds or urls):
         return {}
     known = dict(table.get("projects", {}))
-    for name, variable in variables.items():
-        if name not in known:
-            hint = f"add --project {name}=PATH"
-            raise UsageError(f"--project-token: there is no project {name!r}", hint=hint)
-        known[name] = known[name] | {"token_env": variable}
+    for flag, key, values in (
+        ("--project-token", "token_env", variables),
+        ("--project-forge", "forge", kinds),
+        ("--project-forge-url", "forge_url", urls),
+    ):
+        for name, value in values.items():
+            if name not in known:
+                hint = f"add --project {name}=PATH"
+                raise UsageError(f"{flag}: there is no project {name!r}", hint=hint)
+            known[name] = known[name] | {key: value}
     return {"projects": known}
 
 

@@ -20,6 +20,7 @@ from corral.local.notes import print_warning
 from corral.local.stack.own_agent import INHERITED, OwnAgent
 from corral.runner.acp.tools import mcp
 from corral.runner.forge import tokens
+from corral.runner.forge.remotes import FORK_HINT, describe_fork
 from corral.runner.network import apis, placeholders, refusals, relays
 from corral.runner.network.hosts import HTTPS_PORT, Host, parse_entries
 from corral.runner.network.plan import REFUSALS_SUFFIX, NetworkPlan
@@ -92,7 +93,11 @@ def announce_limits(
     closed = [host for host in parse_entries(plan.network.hosts) if host.is_listed(reach.closed)]
     lines += [f"{host} stays closed, because it would accept any other key." for host in closed]
     lines += _describe_relays(reach)
-    warnings = []
+    warnings = [
+        f"In {project}, {describe_fork(forge.repository, forge.followed)} ({FORK_HINT})."
+        for project, forge in agent.forges.items()
+        if forge.followed
+    ]
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
         command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"

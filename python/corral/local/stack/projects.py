@@ -10,6 +10,7 @@ from typing import Any
 from corral.core.errors import ConfigError, UsageError
 from corral.core.system.mounts import is_usable_folder
 from corral.local.notes import print_warning
+from corral.runner.forge.remotes import is_web_root
 from corral.runner.prerequisites import ACCESS_HINT, find_project_problem, is_repository
 from corral.runner.projects.rights import check_shared_projects, find_denial
 
@@ -41,6 +42,30 @@ def read_token_options(options: Sequence[str]) -> dict[str, str]:
             raise UsageError("--project-token takes NAME=VARIABLE", hint=hint)
         variables[name] = variable
     return variables
+
+
+def read_forge_options(options: Sequence[str]) -> dict[str, str]:
+    """Return the kind that each NAME=KIND names, by project."""
+    kinds = {}
+    for option in options:
+        name, _, kind = option.partition("=")
+        if kind not in ("github", "gitlab", "gitea"):
+            hint = "KIND is github, gitlab or gitea, as in shop=gitea; Forgejo is gitea"
+            raise UsageError("--project-forge takes NAME=KIND", hint=hint)
+        kinds[name] = kind
+    return kinds
+
+
+def read_forge_url_options(options: Sequence[str]) -> dict[str, str]:
+    """Return the address that each NAME=URL names, by project."""
+    urls = {}
+    for option in options:
+        name, _, url = option.partition("=")
+        if not is_web_root(url.rstrip("/")):
+            hint = "give the server's web address without a login, as in shop=https://example.org"
+            raise UsageError("--project-forge-url takes NAME=URL", hint=hint)
+        urls[name] = url
+    return urls
 
 
 def check(projects: Mapping[str, Mapping[str, Any]], search_path: str | None) -> None:

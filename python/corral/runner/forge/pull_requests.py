@@ -15,7 +15,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, StorageError, UnavailableError, UsageError
 from corral.core.text import printable, storable
 from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
-from corral.runner.forge import pull_reports
+from corral.runner.forge import pull_reports, targets
 from corral.runner.forge.api.base import Forge, Pull
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
@@ -110,6 +110,7 @@ async def _poll(forge: Forge, order: Order) -> dict[str, Any]:
 
 
 async def _open(forge: Forge, order: Order) -> dict[str, Any]:
+    await targets.settle_target(forge, order.branch)
     if not 0 < len(order.title) <= TITLE_MAX_CHARS:
         raise UsageError(f"--title needs 1 to {TITLE_MAX_CHARS} characters")
     if len(order.body or "") > BODY_MAX_CHARS:

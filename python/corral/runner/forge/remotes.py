@@ -8,7 +8,9 @@ from urllib.parse import urlsplit
 from corral.core.errors import ConfigError
 from corral.runner.network.hosts import Host, parse_url
 from corral.runner.network.plan import ForgePlan
+from corral.runner.protocol.forge_route import Upstream
 
+FORK_HINT: Final = "for pull requests inside the fork, set a base_branch such as origin/main"
 _KINDS: Final = {
     "github.com": "github",
     "gitlab.com": "gitlab",
@@ -24,23 +26,32 @@ _SERVER: Final = re.compile(r"\A(?:[\w+]+://[^/]*|[^/]*:)")
 _SEGMENT: Final = r"(?!\.\.?(?:/|\Z))[\w.-]+"
 _REPOSITORY: Final = re.compile(rf"{_SEGMENT}(/{_SEGMENT})+", re.ASCII)
 _ROOT: Final = re.compile(rf"https?://[^/@?#\s]+(/{_SEGMENT})*", re.ASCII)
-_FIRST_START: Final = "if a corral.toml lacks the project, start once without --project-token"
 
 
-def plan_forge(project: Mapping[str, Any], remote: str, server: Host) -> ForgePlan:
+def plan_forge(
+    project: Mapping[str, Any], remote: str, server: Host, project_name: str = "NAME"
+) -> ForgePlan:
     """`server` is that of the URL `remote`, after any SSH alias. Raises `ConfigError`."""
     is_http = parse_url(remote) is not None
     url = project.get("forge_url", "").rstrip("/") or _derive_origin(remote, server)
     host = parse_url(url)
-    if host is None or not _ROOT.fullmatch(url):
+    if host is None or not is_web_root(url):
         raise ConfigError("forge_url must be like https://git.example.org, without a login")
+    kind = project.get("forge") or _KINDS.get(host.name)
+    kind_flag = f"--project-forge {project_name}=KIND"
+    url_flag = f"--project-forge-url {project_name}=URL"
     if url.startswith("http://") and not host.is_localhost:
         problem = "a token goes over plain HTTP only to localhost; set an HTTPS forge_url"
-        raise ConfigError(problem, hint=_FIRST_START)
-    kind = project.get("forge") or _KINDS.get(host.name)
+        hint = f"as a flag: {url_flag}"
+        if not kind:
+            hint += f"; also name github, gitlab or gitea with {kind_flag}"
+        raise ConfigError(problem, hint=hint)
     if not kind:
         problem = f'set forge to "github", "gitlab" or "gitea", whichever {host.name} runs'
-        raise ConfigError(problem, hint=_FIRST_START)
+        hint = f"as a flag: {kind_flag}"
+        if not (is_http or project.get("forge_url")):
+            hint += f"; unless its web address is {url}, also set forge_url, or {url_flag}"
+        raise ConfigError(problem, hint=hint)
 
     path = _SERVER.sub("", remote)
     if is_http:
@@ -56,8 +67,24 @@ def plan_forge(project: Mapping[str, Any], remote: str, server: Host) -> ForgePl
     return ForgePlan(variable=project["token_env"], kind=kind, url=url, repository=path)
 
 
+def describe_fork(repository: str, upstream: Upstream) -> str:
+    """Return the warning of the start, the doctor and the rehearsal."""
+    return (
+        f"the base follows {upstream.remote}/{upstream.branch} in {upstream.repository}, and the "
+        f"token is for the fork {repository}, so you must open each pull request by hand"
+    )
+
+
+def is_web_root(url: str) -> bool:
+    return _ROOT.fullmatch(url) is not None
+
+
+def name_web_host(server: Host) -> str:
+    return _WEB_HOSTS.get(server.name, server.name)
+
+
 def _derive_origin(remote: str, server: Host) -> str:
-    name = _WEB_HOSTS.get(server.name, server.name)
+    name = name_web_host(server)
     if parse_url(remote) is None:
         return f"https://{Host(name)}"
     if urlsplit(remote).scheme == "http":

@@ -40,6 +40,8 @@ def build_routes(
             journal="",
             secrets=[],
             remotes=list(forge.remotes),
+            upstreams=dict(forge.upstreams or {}),
+            is_base_derived=not forge.base,
         )
         for project, forge in forges.items()
         if not forge.problem

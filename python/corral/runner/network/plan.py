@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
-from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.protocol.forge_route import ForgeRoute, Upstream
 
 PROXY_PORT: Final = 61080  # above Linux's ephemeral ports. The APIs get the following ones.
 LOGIN_SUFFIX: Final = ".login"  # this file exists once `corral sandbox --login` has succeeded
@@ -39,6 +39,8 @@ class ForgePlan:
     repository: str = ""
     base: str = ""
     remotes: tuple[str, ...] = ()
+    upstreams: dict[str, Upstream] | None = None
+    followed: Upstream | None = None  # the one of them where the next clone should start
 
 
 class Egress(NamedTuple):

@@ -9,9 +9,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from corral.core.errors import ConfigError, CorralError
-from corral.runner.forge.remotes import plan_forge
+from corral.runner.forge.remotes import name_web_host, plan_forge
 from corral.runner.network.plan import ForgePlan
 from corral.runner.planning.git_servers import ask_git, find_server, is_changeable, parse_server
+from corral.runner.planning.upstreams import Upstreams
 from corral.runner.projects import git_settings
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 
@@ -30,13 +31,15 @@ def add_forges(
                 problem = "an agent can write its git settings, and so choose who gets the token"
                 forges[name] = ForgePlan(variable=variable, problem=problem)
             else:
-                forges[name] = _read_forge(project, variables)
+                forges[name] = _read_forge(name, project, variables)
         except (CorralError, OSError) as error:
             forges[name] = ForgePlan(variable=variable, problem=str(error))
     return replace(plan, forges=forges or None)
 
 
-def _read_forge(project: Mapping[str, Any], variables: Mapping[str, str]) -> ForgePlan:
+def _read_forge(
+    project_name: str, project: Mapping[str, Any], variables: Mapping[str, str]
+) -> ForgePlan:
     """Read the remote to which a clone pushes."""
 
     def ask(*arguments: str) -> str:
@@ -44,14 +47,12 @@ def _read_forge(project: Mapping[str, Any], variables: Mapping[str, str]) -> For
 
     def locate(url: str) -> ForgePlan:
         if server := find_server(url, variables):
-            return plan_forge(project, url, server)
+            return plan_forge(project, url, server, project_name)
         raise ConfigError("a token needs an SSH or HTTPS remote named origin")
 
     settings = git_settings.parse_settings(ask(*git_settings.LIST_SETTINGS))
     remotes = git_settings.list_remotes(settings, Path(project["path"]))
-    name = ask("config", "remote.pushDefault") or "origin"
-    if len(remotes) == 1:
-        (name,) = remotes
+    name = git_settings.choose_push_remote(settings, remotes)
     push_url = ask("remote", "get-url", "--push", "--", name)
     forge = locate(push_url)
     # An older clone may have another form of the URL than the original has now.
@@ -66,4 +67,36 @@ def _read_forge(project: Mapping[str, Any], variables: Mapping[str, str]) -> For
     remote, _, branch = base.partition("/")
     if branch and remote in (*remotes, "origin"):
         base = "" if branch == "HEAD" else branch
-    return replace(forge, remotes=tuple(dict.fromkeys(urls)), base=base)
+    forge = replace(forge, remotes=tuple(dict.fromkeys(urls)), base=base)
+
+    others = {}
+    for remote in remotes:
+        url = ask("remote", "get-url", "--", remote)
+        with contextlib.suppress(ConfigError):
+            repository = locate(url).repository
+            is_other = repository.lower() != forge.repository.lower()
+            if is_other and _share_server(url, (push_url, forge.url), variables):
+                others[remote] = repository
+    if not others:
+        return forge
+    upstreams = Upstreams(ask, {key: value for key, value, _ in settings}, others)
+    return _add_upstreams(forge, upstreams, project.get("base_branch", ""), name)
+
+
+def _share_server(url: str, others: Sequence[str], variables: Mapping[str, str]) -> bool:
+    """No pull request leads to another server, such as a mirror's."""
+    servers = [find_server(one, variables) for one in (url, *others)]
+    first, *rest = [name_web_host(server) if server else "" for server in servers]
+    return first in rest
+
+
+def _add_upstreams(
+    forge: ForgePlan, upstreams: Upstreams, base_branch: str, remote: str
+) -> ForgePlan:
+    if not base_branch:
+        found = upstreams.list_followed()
+        followed = found.get(upstreams.guess_base(remote))
+        return replace(forge, upstreams=found or None, followed=followed)
+    if named := upstreams.find_named(base_branch):
+        return replace(forge, upstreams={forge.base or named.branch: named}, followed=named)
+    return forge

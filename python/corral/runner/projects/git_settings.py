@@ -5,7 +5,7 @@ Only named settings are copied. The others may hold credentials, programs or the
 
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -104,6 +104,14 @@ def list_remotes(settings: Iterable[Setting], source: Path) -> dict[str, list[tu
                 cleaned = os.path.normpath(source / value)
             remotes.setdefault(remote, []).append((name, cleaned))
     return {remote: entries for remote, entries in remotes.items() if "url" in dict(entries)}
+
+
+def choose_push_remote(settings: Iterable[Setting], remotes: Collection[str]) -> str:
+    """Return the remote that a project's token is for."""
+    if len(remotes) == 1:
+        return next(iter(remotes))
+    effective = {setting.key: setting.value for setting in settings}
+    return effective.get("remote.pushdefault") or "origin"
 
 
 def describe_lost(

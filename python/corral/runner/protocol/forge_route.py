@@ -1,8 +1,16 @@
 """What a plan and a proxy know of a project with a token."""
 
-from typing import Final, NotRequired, TypedDict
+from typing import Final, NamedTuple, NotRequired, TypedDict
 
 URL_VARIABLE: Final = "CORRAL_FORGE_URL"
+
+
+class Upstream(NamedTuple):
+    """A branch that a fork follows, in another repository on the same server."""
+
+    remote: str
+    branch: str
+    repository: str
 
 
 class ForgeRoute(TypedDict):
@@ -18,3 +26,11 @@ class ForgeRoute(TypedDict):
     journal: str  # a file
     secrets: list[str]  # to keep out of a pull request's text
     remotes: NotRequired[list[str]]  # the URLs by which a clone may know the repository
+    upstreams: NotRequired[dict[str, Upstream]]  # by `base`; read it with `find_upstream`
+    is_base_derived: NotRequired[bool]  # the project names no base
+
+
+def find_upstream(route: ForgeRoute, base: str) -> Upstream | None:
+    """Return what this base follows, if that is not in the token's repository."""
+    fields = route.get("upstreams", {}).get(base)  # a list, once the route has been JSON
+    return Upstream(*fields) if fields else None
