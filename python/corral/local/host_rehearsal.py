@@ -112,7 +112,7 @@ def main() -> None:
         sys.exit(getattr(error, "exit_code", 74))
     word = partial(word_remedy, agent, project)
     failure = "Fix these, run nixos-rebuild switch, and repeat."
-    sys.exit(print_results(results, word, failure=failure, success="All passed."))
+    sys.exit(print_results(results, word, failure=failure))
 
 
 def _build_setup(agent: str, project: str, command: Sequence[str]) -> Setup:

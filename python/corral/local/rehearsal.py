@@ -137,7 +137,7 @@ def _print_report(report: Report, configuration: Configuration, setup: Setup) ->
         report.results,
         partial(_word_remedy, configuration=configuration, setup=setup),
         failure=f"Fix these and repeat. Settings go under [agents.{setup.agent}] in {path}.",
-        success=f"All passed. {applying}",
+        success=applying,
     )
 
 

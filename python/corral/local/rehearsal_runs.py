@@ -64,13 +64,17 @@ async def _run_until_signal(setup: Setup) -> Report:
 
 
 def print_results(
-    results: Sequence[Result], word: Callable[[Remedy, str], str], *, failure: str, success: str
+    results: Sequence[Result],
+    word: Callable[[Remedy, str], str],
+    *,
+    failure: str,
+    success: str = "",
 ) -> int:
-    """End with `failure` or `success`, and return the exit status."""
+    """End with `failure`, or with a summary and `success`. Return the exit status."""
     lines = [""]
     shown: set[Need] = set()
     for result in results:
-        lines.append(f"{'passed' if result.has_passed else 'FAILED'}  {result.check}")
+        lines.append(f"{_name_outcome(result):7} {result.check}")
         for need in dict.fromkeys(result.needs):
             lines.append(f"        {need.text}")
             if need.remedy and need not in shown:
@@ -79,9 +83,17 @@ def print_results(
         if not (result.needs or result.has_passed):
             lines.append("        Its output is above.")
     has_passed = all(result.has_passed for result in results)
-    lines += ["", success if has_passed else failure]
+    has_warning = any(result.is_warning for result in results)
+    summary = "Nothing failed, but read the warnings." if has_warning else "All passed."
+    lines += ["", f"{summary} {success}".rstrip() if has_passed else failure]
     print("\n".join(map(printable, lines)))
     return 0 if has_passed else 1
+
+
+def _name_outcome(result: Result) -> str:
+    if not result.has_passed:
+        return "FAILED"
+    return "warning" if result.is_warning else "passed"
 
 
 def print_remark(text: str) -> None:

@@ -201,6 +201,32 @@ def test_the_rehearsal_offers_a_token_and_names_its_faults(rehearse, tmp_path):
     assert "Git LFS is refused" in report
 
 
+@pytest.mark.suite("ci")
+def test_the_rehearsal_names_a_fork_signing_and_a_private_submodule(
+    rehearse, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("SHOP_TOKEN", TOKEN)
+    with GitHubMock(tmp_path / "forge") as forge:
+        script = f"""set -e; cd shop; git remote set-url origin {forge.clone_url}
+            for pair in private:../lib.git itself:../shop.git; do
+                name=${{pair%:*}}; git config -f .gitmodules submodule.$name.url ${{pair#*:}}
+                git config -f .gitmodules submodule.$name.path $name
+                git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),$name
+            done
+            git add .gitmodules; git commit -qm Submodules; git push -qf {forge.bare} main
+            git config commit.gpgSign yes"""
+        run_script(script, tmp_path)
+        report = rehearse(":", *name_forge("github", forge.url))
+        assert "warning signed commits" in report
+        assert "warning submodules\n        The agent cannot fetch private. The project's" in report
+        assert "Nothing failed, but read the warnings." in report
+        script = f"{FORK}; {FOLLOW}; git remote set-url upstream {forge.url}/big/shop"
+        run_script(script, tmp_path / "shop")
+        report = rehearse(":", *name_forge("github", forge.url))
+    assert "FAILED  the base of pull requests" in report
+    assert "follows upstream/main in big/shop" in report
+
+
 @pytest.mark.suite("full")
 def test_a_clone_with_an_ssh_remote_pushes_to_gitea(rehearse, tmp_path, monkeypatch):
     with run_gitea(tmp_path / "gitea") as gitea:

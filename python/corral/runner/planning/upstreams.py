@@ -21,10 +21,7 @@ class Upstreams:
 
     def find_named(self, base_branch: str) -> Upstream | None:
         """Return what the project's `base_branch` follows in another repository."""
-        for name in (f"refs/heads/{base_branch}", base_branch, f"origin/{base_branch}"):
-            options = ("--verify", "--symbolic-full-name", "--end-of-options")
-            if ref := self._ask("rev-parse", *options, name):
-                break
+        ref = self._resolve(base_branch)
         if ref.startswith("refs/heads/"):
             return self._follow(ref.removeprefix("refs/heads/"))
         for remote, repository in self._others.items():
@@ -58,6 +55,15 @@ class Upstreams:
         if default := self._ask("symbolic-ref", f"{prefix}HEAD"):
             return default.removeprefix(prefix)
         return self._read_tracked("main") or self._read_tracked("master")
+
+    def _resolve(self, base_branch: str) -> str:
+        """Return the ref that a clone starts from, or nothing."""
+        names = [f"refs/heads/{base_branch}", f"refs/remotes/{base_branch}"]
+        names += [f"refs/remotes/{remote}/{base_branch}" for remote in ("origin", *self._others)]
+        for name in names:
+            if ref := self._ask("rev-parse", "--verify", "--symbolic-full-name", name):
+                return ref
+        return ""
 
     def _follow(self, local: str) -> Upstream | None:
         remote = self._settings.get(f"branch.{local}.remote", "")

@@ -1,14 +1,14 @@
 """Start a new clone's branch at the remote's version of its base, unless that would drop work."""
 
-import asyncio
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from corral.runner.projects.fetching import FETCH_TIMEOUT_S, FetchError, FreshClone
-from corral.runner.projects.git import CommandError
+from corral.runner.projects.fetching import FetchError, FreshClone
 from corral.runner.projects.pushed_branches import CLONED_REFS
 from corral.runner.projects.repository import Repository
 from corral.runner.replies.choices import escape
+
+NOT_CHECKED_OUT = "its files could not be checked out"
 
 
 class Start(NamedTuple):
@@ -37,21 +37,13 @@ class Base:
     async def check_out(self, branch: str) -> Start:
         """Create the branch. Raises `CommandError` and `OSError`."""
         start = await self._choose_start()
-        checkout = ("checkout", "--quiet", "--force", "-B", branch)
         if start.commit != self._commit:
-            downloads = self._source.is_partial or self._source.has_lfs_files
-            try:
-                async with asyncio.timeout(FETCH_TIMEOUT_S if downloads else None):
-                    await self._clone.run(*checkout, start.commit, "--")
-            except (CommandError, TimeoutError):
-                self._clone.remove_locks()
-                await self._clone.run("clean", "-ffdxq")
-                start = self._keep_unfetched("its files could not be checked out")
-            else:
+            if await self._clone.check_out_fetched(branch, start.commit):
                 if not branch.startswith(f"{self._name}/"):  # git cannot have both `a` and `a/b`
                     await self._clone.run("update-ref", self._ref, start.commit)
                 return start
-        await self._clone.run(*checkout, start.commit, "--")
+            start = self._keep_unfetched(NOT_CHECKED_OUT)
+        await self._clone.check_out(branch, start.commit)
         return start
 
     def find_published(self) -> str:
@@ -105,8 +97,8 @@ class Base:
         )
 
     def _keep_unfetched(self, cause: str) -> Start:
-        warning = (
-            f"The clone may lack merged work, because {escape(self._upstream)} could not be "
-            f"fetched: {cause}."
-        )
-        return Start(self._name, self._commit, warning)
+        return Start(self._name, self._commit, describe_unfetched(self._upstream, cause))
+
+
+def describe_unfetched(name: str, cause: str) -> str:
+    return f"The clone may lack merged work, because {escape(name)} could not be fetched: {cause}."

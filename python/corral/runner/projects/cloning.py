@@ -16,6 +16,7 @@ from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.git_settings import Setting
 from corral.runner.projects.ignored_files import IgnoredFiles
 from corral.runner.projects.manifests import Manifest, write_manifest
+from corral.runner.projects.published_bases import PublishedBase
 from corral.runner.projects.pushed_branches import (
     BRANCH_KEY,
     CLONED_REFS,
@@ -96,6 +97,13 @@ class _Builder:
         self._remotes = git_settings.list_remotes(source.settings, source.path)
         # For each remote, where the source keeps what it knows of that remote's branches.
         self._prefixes = {name: f"refs/remotes/{name}" for name in self._remotes}
+        self._push_remote = git_settings.choose_push_remote(source.settings, self._remotes)
+        self._published: PublishedBase | None = None
+        has_server = self._push_remote in self._remotes
+        if request.forge and has_server and not request.project.get("base_branch"):
+            self._published = PublishedBase(
+                self._clone, source, request.forge, self._push_remote, self._prefixes
+            )
         self._sentences: list[str] = []
         self._for_model: list[str] = []
         self._absent: list[str] = []
@@ -109,16 +117,15 @@ class _Builder:
         self._copy_patterns()
         await self._copy_refs()
         await self._copy_lfs_files()
-        if not await self._continue_pushed_branch():
-            await self._start_branch(base)
+        if self._published:
+            target = await self._start_published(self._published, base)
+        else:
+            target = await self._start_local(base)
         await self._copy_safeguards()
         self._describe_ignored()
         await self._describe_absent()
         await self._describe_lost()
         plain_words = await self._find_plain_words(base)
-        target = ""
-        if self._request.forge and base != "HEAD":
-            target = Base(self._clone, self._source, base, self._prefixes).find_published()
         note = " ".join(self._for_model)
         manifest = Manifest(note, self._ignored.copied, plain_words, target, self._request.session)
         write_manifest(self._request.checkout, manifest)
@@ -137,12 +144,12 @@ class _Builder:
         raise SourceError(f"its base_branch {escape(name)} does not exist")
 
     def _choose_origin(self, base: str) -> None:
-        """Without an `origin`, use the only remote, the base's remote, or the source itself."""
+        """Without an `origin`, use the only remote, the token's, the base's, or the source."""
         if "origin" in self._remotes:
             return
         name = self._source.get(f"branch.{_shorten(base)}.remote")
-        if len(self._remotes) == 1:
-            (name,) = self._remotes
+        if len(self._remotes) == 1 or self._published:
+            name = self._push_remote
         self._remotes["origin"] = self._remotes.get(name, [("url", self._source.given_path)])
         self._prefixes["origin"] = self._prefixes.get(name, "refs/heads")
 
@@ -227,6 +234,36 @@ class _Builder:
         objects = self._source.common_directory / "lfs/objects"
         await self._git.run("cp", "-RH", "--", str(objects), str(target))
 
+    async def _start_local(self, base: str) -> str:
+        """Start from the source's branch, and return the target of a pull request."""
+        if not await self._continue_pushed_branch():
+            await self._start_branch(base)
+        if self._request.forge and base != "HEAD":
+            return Base(self._clone, self._source, base, self._prefixes).find_published()
+        return ""
+
+    async def _start_published(self, published: PublishedBase, base: str) -> str:
+        """Start from what the server has, and return the target of a pull request."""
+        head = await self._fetch_head() if base == "HEAD" else self._source.refs[base].commit
+        tip = await published.choose(self._request.branch)
+        if await self._continue_pushed_branch():
+            return tip.branch.name if tip else ""
+        if tip is None:
+            if head or self._source.refs:
+                raise SourceError(published.explain_absence())
+            await self._start_branch(base)
+            return ""
+        start = await published.check_out(tip, self._request.branch)
+        left_out = await published.describe_left_out(tip, head) if head else ""
+        origin = _describe_start(start)
+        if start.warning:
+            origin += ", as last fetched"
+        if published.reason:
+            origin += f", because {published.reason}"
+        if left_out or start.warning or published.reason or not _USUAL_BASE.fullmatch(start.name):
+            self._tell_both(" ".join(filter(None, [f"{origin}.", left_out, start.warning])))
+        return tip.branch.name
+
     async def _continue_pushed_branch(self) -> bool:
         """Check out what the conversation's earlier clone pushed. Return whether there is any."""
         request = self._request
@@ -275,7 +312,7 @@ class _Builder:
         if base != "HEAD":
             start = await Base(self._clone, self._source, base, self._prefixes).check_out(branch)
         elif commit := await self._fetch_head():
-            await self._run("checkout", "--quiet", "--force", "-B", branch, commit, "--")
+            await self._clone.check_out(branch, commit)
             start = Start("a detached HEAD", commit, "Nothing was fetched: the base is no branch.")
         else:
             await self._run("symbolic-ref", "HEAD", f"refs/heads/{branch}")
@@ -286,8 +323,7 @@ class _Builder:
             return
         unpushed = await self._describe_unpushed()
         if unpushed or start.warning or not _USUAL_BASE.fullmatch(start.name):
-            origin = f"The clone starts from {escape(start.name)} at {start.commit[:7]}."
-            self._sentences.append(f"{origin} {unpushed}".rstrip())
+            self._sentences.append(f"{_describe_start(start)}. {unpushed}".rstrip())
         if start.warning:
             self._tell_both(start.warning)
 
@@ -405,6 +441,10 @@ class _Builder:
         """Add a sentence for the chat and for the model."""
         self._sentences.append(sentence)
         self._for_model.append(sentence)
+
+
+def _describe_start(start: Start) -> str:
+    return f"The clone starts from {escape(start.name)} at {start.commit[:7]}"
 
 
 def _shorten(ref: str) -> str:

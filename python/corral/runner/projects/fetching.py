@@ -11,7 +11,8 @@ import os
 import re
 import shutil
 import stat
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -19,8 +20,10 @@ from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
 from corral.runner.projects.git import NO_HOOKS, CommandError, Git
 from corral.runner.projects.git_settings import Setting, format_variables
+from corral.runner.projects.history import History
 from corral.runner.projects.repository import Repository
 from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.sandbox.confinement import OUTSIDE
 
 FETCH_TIMEOUT_S = 60
 FETCH = (
@@ -39,6 +42,7 @@ _PROTOCOLS = "file:git:http:https:ssh"  # any other one names a program
 _LOGIN_SETTING = re.compile(r"core\.sshcommand|credential\..+")
 _URL_LOGIN = re.compile(r"(https?://)([^/:]*):?([^/]*)@([^/]+)", re.IGNORECASE)
 _HELPER = '!f() { printf "username=%s\\npassword=%s\\n" "$URL_USER" "$URL_PASSWORD"; }; f'
+_DEFAULT_BRANCH = re.compile(r"ref: refs/heads/([^\s:*]+)\tHEAD\n")
 _NO_BRANCH = "couldn't find remote ref"
 _TIMED_OUT = "it took too long"
 _CAUSES = {
@@ -49,12 +53,14 @@ _CAUSES = {
     "transport '.*' not allowed": "its protocol is not allowed",
 }
 
+_Attempt = Callable[[], Awaitable[str]]
+
 
 class FetchError(Exception):
     """The message is a cause that the sender may see. Git's own words may contain a secret."""
 
 
-class FreshClone:
+class FreshClone(History):
     """A clone under its temporary name."""
 
     def __init__(
@@ -65,7 +71,14 @@ class FreshClone:
         self._source = source
         self._directory = directory
 
-    async def run(self, *arguments: str, login: str = "") -> str:
+    async def run(
+        self,
+        *arguments: str,
+        connects: bool = False,
+        stdin: str = "",
+        settings: Sequence[Setting] = (),
+        login: str = "",
+    ) -> str:
         """Run git outside the sandbox. It may use the credentials in the URL `login`."""
         environment = self._git.environment
         variables = {
@@ -75,7 +88,7 @@ class FreshClone:
         if not self._source.is_partial:
             variables["GIT_NO_LAZY_FETCH"] = "1"
         # An `includeIf` may give these only to the source. Its own file may be an agent's work.
-        settings = [
+        logins = [
             setting
             for setting in self._source.settings
             if setting.scope in ("global", "command") and _LOGIN_SETTING.fullmatch(setting.key)
@@ -85,12 +98,28 @@ class FreshClone:
             variables |= {"URL_USER": _decode(user), "URL_PASSWORD": _decode(password)}
             key = f"credential.{scheme}{host}"
             if password:  # other helpers would store it
-                settings.append(Setting(f"{key}.helper", ""))
-            settings.append(Setting(f"{key}.username", _decode(user)))
-            settings.append(Setting(f"{key}.helper", _HELPER))
-        variables |= format_variables(settings, environment)
+                logins.append(Setting(f"{key}.helper", ""))
+            logins.append(Setting(f"{key}.username", _decode(user)))
+            logins.append(Setting(f"{key}.helper", _HELPER))
+        variables |= format_variables([*logins, *settings], environment)
         command = ("git", "-C", str(self._directory), "--git-dir=.git", *NO_HOOKS, *arguments)
-        return await self._git.run(*command, variables=variables)
+        output = await self._git.read_output(command, variables, OUTSIDE, os.fsencode(stdin))
+        return os.fsdecode(output).strip()
+
+    async def check_out(self, branch: str, commit: str) -> None:
+        await self.run("checkout", "--quiet", "--force", "-B", branch, commit, "--")
+
+    async def check_out_fetched(self, branch: str, commit: str) -> bool:
+        """Return whether that worked. The commit's files may have to be downloaded."""
+        downloads = self._source.is_partial or self._source.has_lfs_files
+        try:
+            async with asyncio.timeout(FETCH_TIMEOUT_S if downloads else None):
+                await self.check_out(branch, commit)
+        except (CommandError, TimeoutError):
+            self.remove_locks()
+            await self.run("clean", "-ffdxq")
+            return False
+        return True
 
     async def fetch_branch(self, remote: str, branch: str, push_url: str = "") -> str:
         """Update REMOTE/BRANCH and return its commit, or nothing if the remote has no such branch.
@@ -101,20 +130,42 @@ class FreshClone:
         ref = f"refs/remotes/{remote}/{branch}"
         arguments = (*FETCH, "--", address, f"+refs/heads/{branch}:{ref}")
         login = self._find_url(remote, "pushurl" if push_url else "url")
-        attempts: list[Callable[[], Awaitable[object]]] = []
+
+        async def fetch(download: Callable[[], Awaitable[object]]) -> str:
+            await download()
+            crashpoint(crashpoints.FETCHED)
+            return await self.run("rev-parse", "--verify", f"{ref}^{{commit}}")
+
+        outside = partial(self.run, *arguments, login=login)
+        confined = partial(self._fetch_confined, arguments, ref)
+        return await self._try_logins(address, partial(fetch, outside), partial(fetch, confined))
+
+    async def read_default_branch(self, remote: str) -> str:
+        """Return its name, or nothing if the remote names none. Raises `FetchError`."""
+        arguments = ("ls-remote", "--symref", "--", remote, "HEAD")
+
+        async def list_confined() -> str:
+            async with self._open_scratch() as scratch:
+                return await self._run_confined(scratch, *arguments)
+
+        outside = partial(self.run, *arguments, login=self._find_url(remote, "url"))
+        match = _DEFAULT_BRANCH.match(await self._try_logins(remote, outside, list_confined))
+        return match[1] if match else ""
+
+    async def _try_logins(self, address: str, outside: _Attempt, confined: _Attempt) -> str:
+        """Return the first result, or nothing for a missing branch. Raises `FetchError`."""
+        attempts = []
         if not await self._is_agents_remote(address):
-            attempts.append(lambda: self.run(*arguments, login=login))
+            attempts.append(outside)
         if self._git.is_sandboxed:
-            attempts.append(lambda: self._fetch_confined(arguments, ref))
+            attempts.append(confined)
         if self._forge:
             attempts.reverse()
         cause = ""
         for attempt in attempts:
             try:
                 async with asyncio.timeout(FETCH_TIMEOUT_S / len(attempts)):
-                    await attempt()
-                crashpoint(crashpoints.FETCHED)
-                return await self.run("rev-parse", "--verify", f"{ref}^{{commit}}")
+                    return await attempt()
             except TimeoutError:
                 self.remove_locks()
                 cause = _TIMED_OUT
@@ -148,16 +199,9 @@ class FreshClone:
 
     async def _fetch_confined(self, arguments: tuple[str, ...], ref: str) -> None:
         """Fetch in the agent's sandbox, and import the new objects as a bundle."""
-        scratch = self._directory.with_name(f"{self._directory.name}-fetch")
-        bundle = scratch / "bundle"
-
-        async def run_confined(*words: str) -> str:
-            return await self._git.run_in(
-                scratch, *words, readable=[self._directory], connects=True, forge=self._forge
-            )
-
-        try:
-            self._create_scratch(scratch / ".git")
+        async with self._open_scratch() as scratch:
+            bundle = scratch / "bundle"
+            run_confined = partial(self._run_confined, scratch)
             await run_confined(*arguments)
             commit = await run_confined("rev-parse", "--verify", ref)
             new = (ref, "--not", "--alternate-refs")
@@ -167,6 +211,18 @@ class FreshClone:
                     raise CommandError("the bundle is not a regular file")
                 await self.run("bundle", "unbundle", str(bundle))
             await self.run("update-ref", "--", ref, commit)
+
+    async def _run_confined(self, scratch: Path, *arguments: str) -> str:
+        return await self._git.run_in(
+            scratch, *arguments, readable=[self._directory], connects=True, forge=self._forge
+        )
+
+    @contextlib.asynccontextmanager
+    async def _open_scratch(self) -> AsyncIterator[Path]:
+        scratch = self._directory.with_name(f"{self._directory.name}-fetch")
+        try:
+            self._create_scratch(scratch / ".git")
+            yield scratch
         finally:
             with contextlib.suppress(CommandError):  # the next clone tries again
                 await self._git.run("rm", "-rf", "--", str(scratch))

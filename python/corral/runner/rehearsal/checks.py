@@ -65,9 +65,12 @@ CHECKS: Final[Sequence[Check]] = (
     check_command,
     git_checks.check_identity,
     git_checks.check_commit,
+    git_checks.check_signing,
     git_checks.check_token,
+    git_checks.check_fork,
     git_checks.check_push,
     git_checks.check_lfs,
+    git_checks.check_submodules,
 )
 
 

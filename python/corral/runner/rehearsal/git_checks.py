@@ -7,8 +7,12 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from corral.runner.forge.remotes import FORK_HINT, describe_fork
 from corral.runner.network.git_redirects import LOCAL_URL
-from corral.runner.rehearsal.causes import explain_missing, find_causes, find_ports
+from corral.runner.projects.git import CommandError
+from corral.runner.projects.manifests import read_manifest
+from corral.runner.protocol.forge_route import find_upstream
+from corral.runner.rehearsal.causes import NAMES_MAX, explain_missing, find_causes, find_ports
 from corral.runner.rehearsal.results import Need, Remedy, Result
 from corral.runner.rehearsal.stage import Stage
 from corral.runner.sandbox.system_files import SSH_KEY
@@ -38,6 +42,18 @@ git -c lfs.transfer.maxretries=1 lfs fetch -I "$file" "$remote" "$base"
 _HAS_IDENTITY: Final = (
     'git -c user.useConfigOnly=true ${EMAIL:+-c "user.email=$EMAIL"} var GIT_AUTHOR_IDENT'
 )
+_SIGNS: Final = 'test "$(git config --type=bool commit.gpgsign)" = true'
+_FALSE: Final = ("", "false", "no", "off", "0")  # as git reads a setting
+# Prints the submodules that cannot be listed, of the first 20. `init` resolves relative URLs.
+_TRY_SUBMODULES: Final = r"""export GIT_TERMINAL_PROMPT=0 GIT_PROTOCOL_FROM_USER=0
+git submodule --quiet init || echo 'what .gitmodules lists'
+git config --local --name-only --get-regexp '^submodule\..+\.url$' | head -n 20 |
+while read -r key; do
+  section=${key%.url}
+  [ "$(git config "$section.update")" = none ] && continue
+  git ls-remote -- "$(git config "$key")" HEAD </dev/null >/dev/null && continue
+  printf '%s\n' "${section#submodule.}"
+done"""
 _HAS_LFS_URL: Final = "git config lfs.url || git config -f .lfsconfig lfs.url"
 _IS_WRITABLE: Final = '[ -w "$1/refs" ] || [ -w "$1.git/refs" ] || [ -w "$1/.git/refs" ]'
 _NO_LOGIN: Final = re.compile(
@@ -66,6 +82,36 @@ async def check_commit(stage: Stage) -> Result:
     if status:
         return Result(name, False, await find_causes(stage, output))
     return Result(name, True)
+
+
+async def check_signing(stage: Stage) -> Result | None:
+    """If the agent's own settings sign, `check_commit` has tried that."""
+    try:
+        original = await stage.read_original()
+    except CommandError:  # it was readable for the clone
+        return None
+    if original.get("commit.gpgsign").lower() in _FALSE or await stage.shell.test(_SIGNS):
+        return None
+    text = (
+        "You sign your commits, and the agent does not. If the server requires signatures, it "
+        "will refuse the push or the merge, which a dry run does not show. Exempt the branches "
+        "corral/* from that rule, and sign before you merge: git rebase --force-rebase -S BASE"
+    )
+    return Result("signed commits", True, [Need(text)], is_warning=True)
+
+
+async def check_fork(stage: Stage) -> Result | None:
+    route = stage.setup.plan.forges.get(stage.setup.project)
+    if route is None:
+        return None
+    base = route["base"] or read_manifest(stage.workplace.directory).base
+    upstream = find_upstream(route, base)
+    if upstream is None:
+        return None
+    text = (
+        f"`cowboy pr open` refuses: {describe_fork(route['repository'], upstream)} ({FORK_HINT})."
+    )
+    return Result("the base of pull requests", False, [Need(text)])
 
 
 async def check_token(stage: Stage) -> Result | None:
@@ -137,6 +183,24 @@ async def _explain_server(stage: Stage, url: str, output: str) -> Need:
     if "Host key verification failed" in output or "Could not resolve" in output:
         return Need("The agent lacks the server's address or host key.", Remedy.SSH_KEY, url)
     return Need(f"The server refuses the push. Register this deploy key with write access: {key}")
+
+
+async def check_submodules(stage: Stage) -> Result | None:
+    """A clone lacks its submodules, so the agent must be able to fetch them."""
+    if not await stage.shell.test("test -f .gitmodules"):
+        return None
+    names = (await stage.shell.ask(_TRY_SUBMODULES)).splitlines()
+    if not names:
+        return Result("submodules", True)
+    listing = ", ".join(names[:NAMES_MAX]) + (" and others" if len(names) > NAMES_MAX else "")
+    text = f"The agent cannot fetch {listing}."
+    if stage.setup.project in stage.setup.plan.forges:
+        text += " The project's token serves no other repository, even if it may read that."
+    text += (
+        " If tasks need a private submodule, give the agent a read-only login of its own for that"
+        " repository, such as a deploy key, and allow its host."
+    )
+    return Result("submodules", True, [Need(text)], is_warning=True)
 
 
 async def check_lfs(stage: Stage) -> Result | None:

@@ -25,6 +25,9 @@ class Need(NamedTuple):
 
 
 class Result(NamedTuple):
+    """The outcome of a check. A warning passes, but names something that may stop a task."""
+
     check: str
     has_passed: bool
     needs: Sequence[Need] = ()
+    is_warning: bool = False

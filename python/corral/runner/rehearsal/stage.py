@@ -19,7 +19,7 @@ from corral.runner.projects.cloning import CloneRequest
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.lineage import name_branch
 from corral.runner.projects.projects import Location
-from corral.runner.projects.repository import IGNORED, list_uncommitted, read_repository
+from corral.runner.projects.repository import IGNORED, Repository, list_uncommitted, read_repository
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.protocol.plan import AcpPlan, agent_environment
 from corral.runner.rehearsal.shell import COMMAND, Shell
@@ -68,12 +68,15 @@ class Stage:
     def take_refusals(self) -> list[Host]:
         return take_refusals(self.workplace.channel.locate_record(records.REFUSED_HOSTS))
 
+    async def read_original(self) -> Repository:
+        """Raises `CommandError` and `OSError`."""
+        return await read_repository(self.git, self.original, self.workplace.directory.parent)
+
     async def list_ignored(self) -> list[str]:
         """Return the original's ignored paths that the clone lacks. A folder's ends in a slash."""
         clone = self.workplace.directory
         try:
-            source = await read_repository(self.git, self.original, clone.parent)
-            paths = await list_uncommitted(self.git, source)
+            paths = await list_uncommitted(self.git, await self.read_original())
         except CommandError:  # the description says so
             return []
         return [name for name in paths.get(IGNORED, ()) if not os.access(clone / name, os.F_OK)]

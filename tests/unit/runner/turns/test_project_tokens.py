@@ -59,10 +59,12 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
     await runner.start(**settings)
     newest = shop.run(f"cd shop; {COMMIT} New; git push -q {mock.bare}; git rev-parse HEAD")
     shop.run("git -C shop reset -q --hard HEAD~; git -C shop config credential.helper store")
+    shop.run(f"cd shop; git switch -qc wip; {COMMIT} Private")
     told = await runner.say("show prompt")
     await shop.enter()
     branch = shop.run("git branch --show-current")
     assert shop.run("git rev-parse HEAD") == newest
+    assert "leaves out 1 local commit of wip" in told
     assert "credential.helper" not in told
     assert f"You can push only the branch {branch}," in told
     assert read_manifest(shop.clone).base == "main"
@@ -74,7 +76,8 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
     )
     assert mock.read_branch(branch) == shop.run("git rev-parse HEAD") != newest
 
-    shop.run(f"cd ~/shop; git pull -q {mock.bare} {branch}; {COMMIT} Later; git push {mock.bare}")
+    shop.run(f"""cd ~/shop; git switch -q main; git pull -q {mock.bare} {branch}
+        {COMMIT} Later; git push {mock.bare}""")
     await runner.start(**settings)
     assert MOVED in await runner.say("show prompt")
     await runner.say(work)

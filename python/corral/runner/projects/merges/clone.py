@@ -1,32 +1,18 @@
 """Run git in a conversation's clone, with that conversation's sandbox, network and variables."""
 
 import os
-import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 from corral.runner.network.plan import Egress
 from corral.runner.projects.git import NO_HOOKS, Git
 from corral.runner.projects.git_settings import Setting, format_variables
+from corral.runner.projects.history import History
 from corral.runner.projects.working_tree import OUTPUT_MAX_BYTES, WorkingTree
 from corral.runner.sandbox.confinement import Grant
 
-RAW_DIFF = ("-r", "--raw", "-z", "--no-abbrev", "--no-renames", "--ignore-submodules=none")
-_RAW_ENTRY = re.compile(r"(?:(\w+)\0)?:(\d+) (\d+) \w+ (\w+) \w\0([^\0]+)\0")
 
-
-class FileChange(NamedTuple):
-    """One entry of a raw diff. In a list of commits, each one's first entry has the `commit`."""
-
-    commit: str
-    old_mode: str
-    new_mode: str
-    new_id: str
-    path: str
-
-
-class UsedClone:
+class UsedClone(History):
     """A clone that an agent has had. Methods raise `CommandError` and `OSError`."""
 
     def __init__(self, git: Git, root: Path, egress: Egress) -> None:
@@ -57,25 +43,6 @@ class UsedClone:
     async def run_script(self, script: str, *arguments: str) -> str:
         command = ("/bin/sh", "-ec", f'cd "$0"; {script}', str(self.root), *arguments)
         return await self.git.run(*command, grant=Grant([self.root]))
-
-    async def find_commits(self, *refs: str) -> list[str]:
-        """Return the distinct commits of the refs that exist."""
-        options = ("--no-walk=unsorted", "--ignore-missing")
-        return (await self.run("rev-list", *options, *refs, "--")).split()
-
-    async def is_reachable(self, commit: str, *tips: str) -> bool:
-        """Whether the commit is in the history of any of the tips that exist."""
-        return not await self.run(
-            "rev-list", "-1", commit, "--ignore-missing", "--not", *tips, "--"
-        )
-
-    async def list_changes(self, *arguments: str, stdin: str = "") -> list[FileChange]:
-        listing = await self.run("diff-tree", *RAW_DIFF, *arguments, "--", stdin=stdin)
-        return [FileChange(*fields) for fields in _RAW_ENTRY.findall(listing)]
-
-    async def list_paths(self, command: str, *arguments: str) -> set[str]:
-        listing = await self.run(command, "-z", *arguments, "--")
-        return set(listing.split("\0")[:-1])
 
     async def restore_paths(self, commit: str, paths: Iterable[str], *places: str) -> None:
         if names := "\0".join(paths):

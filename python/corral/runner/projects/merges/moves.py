@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from corral.runner.projects.fetching import FETCH, FETCH_TIMEOUT_S
 from corral.runner.projects.git import CommandError
-from corral.runner.projects.merges.clone import FileChange, UsedClone
+from corral.runner.projects.history import FileChange
+from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.fates import Fate
 from corral.runner.projects.merges.pushes import Branches
 from corral.runner.projects.other_work import find_operation

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from corral.runner.projects.fetching import FETCH
 from corral.runner.projects.git import CommandError
 from corral.runner.projects.git_settings import Setting
+from corral.runner.projects.history import History
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.pushed_branches import FETCHED_REFS
 
@@ -96,7 +97,7 @@ class Remote(NamedTuple):
         return await self.clone.run(*arguments, connects=True, settings=settings)
 
 
-async def keep_fetched(clone: UsedClone, name: str, commit: str) -> None:
+async def keep_fetched(clone: History, name: str, commit: str) -> None:
     """Write a ref that only saves work, so a lock that a killed git has left must stop nothing."""
     with contextlib.suppress(CommandError):
         await clone.run("update-ref", f"{FETCHED_REFS}/{name}", commit)

@@ -8,6 +8,7 @@ import re
 
 from corral.runner.projects.git import CommandError
 from corral.runner.projects.git_settings import Setting
+from corral.runner.projects.history import History
 from corral.runner.projects.merges.clone import UsedClone
 from corral.runner.projects.merges.remotes import Remote, keep_fetched
 from corral.runner.projects.pushed_branches import FETCHED_REFS
@@ -22,7 +23,7 @@ async def is_squashed(
 
     `deleted_from` is the remote, if that no longer has the commit's branch.
     """
-    if await _has_changes(clone, commit, base, tip):
+    if await has_changes(clone, commit, base, tip):
         return True
     if deleted_from:
         with contextlib.suppress(CommandError):
@@ -31,12 +32,12 @@ async def is_squashed(
     kinds = [f"{FETCHED_REFS}/{kind}" for kind in ("heads", "pull", "merge-requests")]
     later = set((await clone.run("for-each-ref", *options, *kinds)).split()) - {commit}
     for version in sorted(later):
-        if await _has_changes(clone, version, base, tip):
+        if await has_changes(clone, version, base, tip):
             return True
     return False
 
 
-async def _has_changes(clone: UsedClone, commit: str, base: str, tip: str) -> bool:
+async def has_changes(clone: History, commit: str, base: str, tip: str) -> bool:
     """Whether the base had all the branch's changes at some time, by a squash or a rebase."""
     try:
         fork = await clone.run("merge-base", tip, commit)
@@ -70,7 +71,7 @@ async def _has_changes(clone: UsedClone, commit: str, base: str, tip: str) -> bo
     return False
 
 
-async def _adds_nothing(clone: UsedClone, base: str, commit: str) -> bool:
+async def _adds_nothing(clone: History, base: str, commit: str) -> bool:
     """Try a merge in memory. A merge driver could drop changes, so each one must fail."""
     keys = await clone.list_paths("config", "--list", "--name-only")
     drivers = [Setting(key, "false") for key in keys if re.fullmatch(r"merge\..+\.driver", key)]

@@ -1,0 +1,225 @@
+"""Start the clone of a project with a token from a commit that its server has.
+
+Such an agent pushes without asking, so a commit that only the source has must not be in its branch.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from corral.runner.projects.bases import NOT_CHECKED_OUT, Start, describe_unfetched
+from corral.runner.projects.fetching import FETCH_TIMEOUT_S, FetchError, FreshClone
+from corral.runner.projects.git import CommandError
+from corral.runner.projects.merges.squashes import has_changes
+from corral.runner.projects.pushed_branches import CLONED_REFS
+from corral.runner.projects.repository import Repository
+from corral.runner.protocol.forge_route import ForgeRoute, find_upstream
+from corral.runner.replies.choices import escape
+
+_USUAL_DEFAULTS = ("main", "master")
+_MIRRORING = ("refs/*:refs/*", "refs/heads/*:refs/heads/*")  # as a remote's refspec
+
+
+class Branch(NamedTuple):
+    """A branch of one of the source's remotes."""
+
+    remote: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.remote}/{self.name}"
+
+
+class Tip(NamedTuple):
+    """A branch's commit on the server. With a `failure`, it is the one that was last fetched."""
+
+    branch: Branch
+    commit: str
+    failure: str = ""
+
+
+class PublishedBase:
+    """The upstream of the source's current branch, or else the server's default branch.
+
+    `remote` is the token's. `prefixes` says where the source keeps each remote's branches.
+    Methods raise `CommandError` and `OSError`.
+    """
+
+    def __init__(
+        self,
+        clone: FreshClone,
+        source: Repository,
+        route: ForgeRoute,
+        remote: str,
+        prefixes: Mapping[str, str],
+    ) -> None:
+        self.reason = ""  # why the base is not the current branch's upstream
+        self._clone = clone
+        self._source = source
+        self._route = route
+        self._remote = remote
+        self._prefixes = prefixes
+        current = next((name for name, ref in source.refs.items() if ref.is_current), "")
+        self._current = current.removeprefix("refs/heads/")
+        self._failures: dict[str, str] = {}  # by remote, which is then not asked again
+        self._tips: dict[Branch, Tip | None] = {}
+
+    async def choose(self, own_branch: str) -> Tip | None:
+        """Fetch the candidates. Return None if no commit is known to be on the server."""
+        upstream = self._find_upstream(self._current)
+        if upstream and upstream.name == own_branch:  # the owner is looking at the agent's work
+            upstream = None
+        tip = await self._read_tip(upstream) if upstream else None
+        default = await self._read_default()
+        if tip and not (default and await self._is_merged(tip, default)):
+            return tip
+        if default:
+            self.reason = self._explain_default(upstream, tip)
+            # The merge check reads the base's name from the reflog of the first checkout.
+            await self._clone.run("symbolic-ref", "HEAD", f"refs/heads/{default.branch.name}")
+        return default
+
+    def explain_absence(self) -> str:
+        """Return why `choose` has found nothing."""
+        if failure := self._failures.get(self._remote):
+            return f"its server's default branch is unknown, and could not be fetched: {failure}"
+        return "its server has no default branch; push one, or set base_branch"
+
+    async def check_out(self, tip: Tip, branch: str) -> Start:
+        """Create the conversation's branch."""
+        known = self._find_known(tip.branch)
+        if known in ("", tip.commit):
+            await self._clone.check_out(branch, tip.commit)
+        elif not await self._clone.check_out_fetched(branch, tip.commit):
+            tip = Tip(tip.branch, known, NOT_CHECKED_OUT)
+            await self._clone.check_out(branch, known)
+        warning = describe_unfetched(str(tip.branch), tip.failure) if tip.failure else ""
+        return Start(str(tip.branch), tip.commit, warning)
+
+    async def describe_left_out(self, tip: Tip, head: str) -> str:
+        """Count the commits of the source's `head` that the server lacks."""
+        published = [tip.commit, f"--remotes={self._remote}"]
+        for branch, found in self._tips.items():
+            if found:  # a forced push does not make the earlier commits local
+                published += [found.commit, self._find_known(branch) or found.commit]
+        count = int(await self._clone.run("rev-list", "--count", head, "--not", *published, "--"))
+        if not count:
+            return ""
+        noun = "commit" if count == 1 else "commits"
+        place = escape(self._current) or "the detached HEAD"
+        return f"It leaves out {count} local {noun} of {place}."
+
+    def _find_upstream(self, local: str) -> Branch | None:
+        """Another remote counts only as a fork's upstream, because it may be a private copy."""
+        remote = self._source.get(f"branch.{local}.remote")
+        merged = self._source.get(f"branch.{local}.merge")
+        if merged.startswith("refs/heads/"):
+            branch = Branch(remote, merged.removeprefix("refs/heads/"))
+            upstream = find_upstream(self._route, branch.name)
+            is_of_fork = upstream and upstream.remote == remote and remote in self._prefixes
+            if remote == self._remote or is_of_fork:
+                return branch
+        namesake = Branch(self._remote, local)  # pushed without --set-upstream
+        if local and (self._source.is_bare or self._find_known(namesake)):
+            return namesake
+        return None
+
+    async def _read_default(self) -> Tip | None:
+        """In a fork, the local branch of that name may follow the other repository."""
+        for name in await self._list_default_names():
+            upstream = self._find_upstream(name)
+            follows_other = upstream and upstream.remote != self._remote
+            if upstream and follows_other and (tip := await self._read_tip(upstream)):
+                return tip
+            if tip := await self._read_tip(Branch(self._remote, name)):
+                for remote in self._list_aliases(self._remote):
+                    prefix = f"refs/remotes/{remote}"
+                    await self._clone.run("symbolic-ref", f"{prefix}/HEAD", f"{prefix}/{name}")
+                return tip
+        return None
+
+    async def _list_default_names(self) -> list[str]:
+        """Ask the server first: git never updates what the source knows of its default branch."""
+        if self._remote not in self._failures:
+            try:
+                if name := await self._clone.read_default_branch(self._remote):
+                    return [name]
+            except FetchError as error:
+                self._failures[self._remote] = str(error)
+        prefix = f"refs/remotes/{self._remote}/"
+        head = self._source.refs.get(f"{prefix}HEAD")
+        if head and head.target.startswith(prefix):
+            return [head.target.removeprefix(prefix), *_USUAL_DEFAULTS]
+        return list(_USUAL_DEFAULTS)
+
+    async def _read_tip(self, branch: Branch) -> Tip | None:
+        if branch not in self._tips:
+            tip = await self._fetch_tip(branch)
+            await self._update_refs(branch, tip)
+            self._tips[branch] = tip
+        return self._tips[branch]
+
+    async def _fetch_tip(self, branch: Branch) -> Tip | None:
+        if branch.remote not in self._failures:
+            try:
+                commit = await self._clone.fetch_branch(branch.remote, branch.name)
+            except FetchError as error:
+                self._failures[branch.remote] = str(error)
+            else:
+                return Tip(branch, commit) if commit else None
+        known = self._find_known(branch)
+        return Tip(branch, known, self._failures[branch.remote]) if known else None
+
+    async def _update_refs(self, branch: Branch, tip: Tip | None) -> None:
+        """Reset the local branch too, or `git rebase main` would bring in its commits."""
+        refs = [f"refs/remotes/{name}/{branch.name}" for name in self._list_aliases(branch.remote)]
+        if tip is None:
+            for ref in await self._list_existing(refs):
+                await self._clone.run("update-ref", "-d", ref)
+            return
+        refs.append(f"{CLONED_REFS}/fetched/{branch}")
+        if self._find_upstream(branch.name) in (branch, None):
+            refs += await self._list_existing([f"refs/heads/{branch.name}"])
+        updates = "".join(f"update {ref} {tip.commit}\n" for ref in refs)
+        await self._clone.run("update-ref", "--stdin", stdin=updates)
+
+    async def _list_existing(self, refs: list[str]) -> list[str]:
+        listing = await self._clone.run("for-each-ref", "--format=%(refname)", *refs)
+        return [ref for ref in listing.split("\n") if ref in refs]
+
+    def _list_aliases(self, remote: str) -> list[str]:
+        """A clone also knows its remote as `origin`, if the source has none of that name."""
+        return [name for name, old in self._prefixes.items() if old == self._prefixes[remote]]
+
+    def _find_known(self, branch: Branch) -> str:
+        """Return the commit that the source last fetched, or nothing."""
+        name = f"refs/remotes/{branch}"
+        if self._source.get(f"remote.{branch.remote}.fetch").removeprefix("+") in _MIRRORING:
+            name = f"refs/heads/{branch.name}"
+        ref = self._source.refs.get(name)
+        return ref.commit if ref else ""
+
+    async def _is_merged(self, tip: Tip, default: Tip) -> bool:
+        """Whether the default branch has all changes of another one, also by a squash."""
+        if tip.branch == default.branch:
+            return False
+        clone = self._clone
+        try:
+            async with asyncio.timeout(FETCH_TIMEOUT_S):  # a partial clone downloads here
+                if await clone.is_reachable(tip.commit, default.commit):
+                    return True
+                return await has_changes(clone, tip.commit, str(default.branch), default.commit)
+        except (CommandError, TimeoutError):
+            clone.remove_locks()
+            return False
+
+    def _explain_default(self, upstream: Branch | None, tip: Tip | None) -> str:
+        if not self._current:
+            return "the project is on no branch with commits"
+        if upstream is None:
+            return f"{escape(self._current)} has no upstream on the server"
+        if tip:
+            return f"that already has the changes of {escape(str(upstream))}"
+        if upstream.remote in self._failures:
+            return f"{escape(str(upstream))} could not be fetched"
+        return f"{escape(str(upstream))} is not on the server"

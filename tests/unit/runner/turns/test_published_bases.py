@@ -1,0 +1,156 @@
+"""With a token and no `base_branch`, a clone starts from what the server has."""
+
+import dataclasses
+
+import pytest
+
+from corral.runner.network.plan import ForgePlan
+from corral.runner.projects.manifests import read_manifest
+from corral.runner.protocol.forge_route import Upstream
+from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, PUSH, SOURCES, Shop
+from tests.unit.runner.turns.test_merges import MOVED
+from tests.unit.runner.turns.test_second_task import MERGE, confine
+
+pytestmark = pytest.mark.suite("full")
+QUICK = pytest.mark.suite("quick")
+CI = pytest.mark.suite("ci")
+FORGE = ForgePlan(variable="T", kind="gitea", url="http://localhost:1", repository="acme/shop")
+PRIVATE = f"{COMMIT} Private; {COMMIT} Private"
+FEATURE = f"{PLAIN}; git switch -qc feature; touch new; git add .; {COMMIT} Feature; {PUSH} -u"
+LAND = "(cd ~/seed; git fetch -q ~/remote feature; {}; git push -q ~/remote main)"
+SQUASH = LAND.format(f"git merge -q --squash FETCH_HEAD; {COMMIT} Squash")
+AWAY = "mv ~/remote/HEAD ~/remote/away"
+
+
+@pytest.fixture
+def shop(runner):
+    """Its remote is a folder, so that no test needs a proxy."""
+    shop = Shop(runner)
+    confine(shop, writable=[shop.home / "remote"])
+    set_forge(shop, FORGE)
+    return shop
+
+
+def set_forge(shop, forge):
+    sandbox = shop.runner.sandbox
+    shop.runner.sandbox = type(sandbox)(dataclasses.replace(sandbox.plan, forges={"shop": forge}))
+
+
+CASES = {
+    "no-upstream": (
+        f"{PLAIN}; {MERGE}; {PRIVATE}; git switch -qc wip",
+        "Merged main",
+        "because wip has no upstream on the server. It leaves out 2 local commits of wip.",
+    ),
+    "ahead": (f"{PLAIN}; {PRIVATE}", "Two main", "leaves out 2 local commits of main"),
+    "open-branch": (f"{FEATURE}; {MERGE}; {PRIVATE}", "Feature feature", "leaves out 2 local"),
+    "pushed-without-u": (
+        f"{FEATURE}; git branch --unset-upstream",
+        "Feature feature",
+        "from origin/feature",
+    ),
+    "merged": (
+        f"{FEATURE}; {LAND.format('git merge -q --no-ff -m Merge FETCH_HEAD')}; {PRIVATE}",
+        "Merge main",
+        "has the changes of origin/feature. It leaves out 2 local",
+    ),
+    "squashed": (f"{FEATURE}; {SQUASH}; {MERGE}", "Merged main", "has the changes of origin/f"),
+    "used-after-its-merge": (
+        f"{FEATURE}; {SQUASH}; echo more >new; {COMMIT} More -a; {PUSH}",
+        "More feature",
+        "from origin/feature",
+    ),
+    "deleted": (
+        f"{FEATURE}; git -C ~/remote branch -D feature",
+        "Two main",
+        "origin/feature is not on the server. It leaves out 1 local commit of",
+    ),
+    "detached": (f"{PLAIN}; git switch -qd; {PRIVATE}", "Two main", "2 local commits of the det"),
+    "unborn": (f"{PLAIN}; git switch -q --orphan new", "Two main", "on no branch with commits"),
+    "unreachable": (f"{FEATURE}; {PRIVATE}; {AWAY}", "Feature feature", "as last fetched. It lea"),
+    "unreachable-default": (
+        f"{PLAIN}; {MERGE}; git switch -qc wip; {PRIVATE}; {AWAY}",
+        "Two main",
+        "origin/main could not be fetched",
+    ),
+    "renamed-default": (
+        f"{PLAIN}; git -C ~/remote branch -m main trunk",
+        "Two trunk",
+        "origin/main is not on the server.",
+    ),
+    "private-remote": (
+        f"""{PLAIN}; git init -q --bare ~/backup; git remote add backup ~/backup
+        git switch -qc wip; {PRIVATE}; git push -qu backup wip""",
+        "Two main",
+        "leaves out 2 local",
+    ),
+    "other-name": (
+        f"""{SOURCES["other-name"]}; cd shop; git config remote.pushDefault forge; {MERGE}
+        git switch -qc wip; {PRIVATE}""",
+        "Merged main",
+        "from forge/main",
+    ),
+    "shallow": (f"{SOURCES['shallow']}; cd shop; {MERGE}; {PRIVATE}", "Merged main", "out 2 local"),
+    "bare": (
+        f"git clone -q --bare remote shop; {MERGE}; cd seed; {PRIVATE}; git push -q ~/shop main",
+        "Merged main",
+        "leaves out 2 local",
+    ),
+    "mirror": (f"{SOURCES['mirror']}; {AWAY}", "Two main", "as last fetched"),
+    "empty": (SOURCES["empty"], "Two main", "from origin/main"),
+}
+MARKS = {"no-upstream": QUICK, "squashed": CI, "unreachable": CI, "private-remote": CI}
+
+
+@pytest.mark.parametrize("case", [pytest.param(one, marks=MARKS.get(one, ())) for one in CASES])
+async def test_no_local_commit_is_in_the_clones_branch(shop, case):
+    script, expected, remark = CASES[case]
+    assert remark in await shop.open(script)
+    subject = shop.run("git status --porcelain; git log -1 --format=%s")
+    assert f"{subject} {read_manifest(shop.clone).base}" == expected
+    assert "Private" not in shop.run("git log --format=%s --ignore-missing HEAD main --")
+
+
+async def test_an_ordinary_clone_has_no_note(shop):
+    assert await shop.open(f"{PLAIN}; {MERGE}") == ""
+
+
+@CI
+async def test_a_named_base_keeps_its_local_commits(shop):
+    assert "2 unpushed commits" in await shop.open(f"{PLAIN}; {PRIVATE}", base_branch="main")
+    assert shop.run("git log -1 --format=%s") == "Private"
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        pytest.param(AWAY, "is unknown, and could not be fetched", marks=CI),
+        ("git -C ~/remote update-ref -d HEAD", "has no default branch"),
+    ],
+)
+async def test_local_commits_are_no_fallback(shop, script, reason):
+    await shop.start(f"{SOURCES['empty']}; cd shop; {PRIVATE}; {script}")
+    assert reason in (await shop.runner.run("hello")).detail
+
+
+async def test_a_forks_default_branch_follows_upstream(shop):
+    upstreams = {"main": Upstream("upstream", "main", "big/shop")}
+    set_forge(shop, dataclasses.replace(FORGE, upstreams=upstreams))
+    remarks = await shop.open(f"""{PLAIN}; git remote add -f upstream ~/seed
+        git branch -qu upstream/main; git switch -qc wip; cd ~/seed; {COMMIT} Newer""")
+    assert "from upstream/main" in remarks
+    assert shop.run("git log -1 --format=%s") == "Newer"
+
+
+async def test_the_diff_and_the_second_task_use_the_default_branch(shop):
+    await shop.open(f"{FEATURE}; {SQUASH}; {PRIVATE}")
+    shop.run(f"echo work >file; {COMMIT} Work -a; {PUSH}")
+    diff = await shop.runner.say("!diff")
+    assert "origin/main" in diff
+    assert "Squash" not in diff
+    assert "moving from main to" in shop.run("git reflog")
+    shop.run(f"{PUSH}:main")
+    await shop.runner.start(
+        projects={"shop": {"path": str(shop.home / "shop")}}, default_project="shop"
+    )
+    assert MOVED in await shop.runner.say("show prompt")
