@@ -91,7 +91,7 @@ class Shop:
         self.options += ["--homeserver=http://127.0.0.1:8008", "--password-file=~/password"]
 
     def configure(self, agent):
-        """No option names the kind of a server."""
+        """Write the agent and its project into corral.toml."""
         project = 'projects.shop = { path = "~/src/shop", forge = "gitea" }'
         settings = shlex.quote(f"[agents.scout]\n{agent}\n{project}")
         run_script(self._lab, f"mkdir -m 700 ~/up; echo {settings} >~/up/corral.toml")
