@@ -17,7 +17,7 @@ from corral.bridge.worker.steps import SILENT
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import SOURCE
-from corral.runner.acp.output.late_output import REPORT_GRACE_S
+from corral.runner.acp.machine.own_turns import REPORT_GRACE_S
 from corral.runner.acp.work.work_log import STARTED
 from corral.runner.sandbox.confinement import SandboxPlan
 from tests import suites

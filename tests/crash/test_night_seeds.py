@@ -32,7 +32,7 @@ MUTATIONS = (
     Mutation(
         3, 11, "retry_notes.store_notes(", "channel.clear_session(); retry_notes.store_notes("
     ),
-    Mutation(4, 9, "if item.has_outlived_turn and was_work", "if False and was_work"),
+    Mutation(4, 9, "if has_outlived_turn and item.is_awaited", "if False and item.is_awaited"),
     Mutation(5, 12, "may_retry = self._plan.auto_continue", "may_retry = False"),
     Mutation(5, 5, "return reset + AFTER_RESET", "return now + AFTER_RESET"),
     Mutation(6, 15, "The model is unavailable", "Usage limit reached"),

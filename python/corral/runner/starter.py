@@ -51,6 +51,7 @@ from corral.runner.storage.directories import Channel, TurnFiles, remove_tree
 from corral.runner.supervision import reboots
 from corral.runner.supervision.cgroup import CgroupRoot
 from corral.runner.supervision.launcher import Launcher
+from corral.runner.supervision.reboots import Shutdown
 from corral.runner.supervision.store import RecordStore, RunRecord
 from corral.runner.tasks import report_errors
 from corral.runner.voice import audio, voice_texts
@@ -264,24 +265,24 @@ class Starter:
 
     def send_lost_state(self, state: RunState, send: Callable[[RunState], None]) -> None:
         if pool := self._pools.get(source_of(state.turn)):
-            pool.send_lost_state(state, send)
+            pool.push_lines.send_lost_state(state, send)
         else:
             send(state)
 
     def expect_restart(self) -> None:
         for pool in self._pools.values():
-            pool.is_restarting = True
+            pool.expect_shutdown(Shutdown.RESTART)
 
     def expect_switch(self) -> None:
         for pool in self._pools.values():
-            pool.is_switching = True
+            pool.expect_shutdown(Shutdown.SWITCH)
 
     def check_for_reboot(self) -> None:
         """Count the machine's orderly shutdown as a restart. Call it before the runs stop."""
         pools = [pool for pool in self._pools.values() if pool.plan.auto_continue]
         if pools and reboots.is_machine_stopping():
             for pool in pools:
-                pool.is_rebooting = True
+                pool.expect_shutdown(Shutdown.REBOOT)
 
     def forget_work(self, turn: str) -> None:
         if pool := self._pools.get(source_of(turn)):
@@ -400,7 +401,7 @@ class Starter:
         self._reload_variables()
         channel = Channel(self._channels, request.session)
         name = homes.choose(channel, request)
-        if pool and name != homes.read_name(channel) and pool.has_process(channel):
+        if pool and name != homes.read_name(channel) and pool.roster.has_process(channel):
             pool.leave_home(channel)
             raise RefusedError(CHANNEL_BUSY)
         if reason := homes.check_login(name, plan):

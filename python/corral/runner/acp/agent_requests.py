@@ -7,6 +7,8 @@ from typing import Any
 
 from corral.core.shapes import as_object
 from corral.runner.acp.connection import Connection
+from corral.runner.acp.driver import Driver
+from corral.runner.acp.machine import events
 from corral.runner.acp.output import late_output
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
@@ -31,6 +33,7 @@ from corral.runner.vendors.default import CommandFacts
 class Responder:
     """The parts of a conversation at the moment when a request arrives."""
 
+    driver: Driver
     connection: Connection
     settings: SessionSettings
     prompt: Prompt
@@ -79,7 +82,7 @@ class Responder:
         redacted = self.secrets.redact_json(tool_call)
         permission = Permission(redacted, asyncio.Future(), offered, cwd=self.cwd)
         call = self.work.block(call_id, tool_call)
-        self.prompt.expects_reply = False
+        self.prompt.actions += 1
         if self.is_interrupted:
             return permission.response
         if not self._can_ask:
@@ -99,8 +102,8 @@ class Responder:
             self.plan_modes.choose(call_id, modes[permission.selected])
         if permission.allowed.result():
             self.work.approve(call)
-        elif not is_late:
-            self.prompt.denied = True
+        elif not is_late and self.prompt.status is self.driver.state.request:
+            self.driver.feed(events.CallDenied())
         return permission.response
 
     def _list_offered(
@@ -137,7 +140,7 @@ class Responder:
         if self.connection.plan.permissions == "allow" or self._reads_upload(permission):
             return True
         # While another sender's background work runs, the request may come from that work.
-        is_askers = self.prompt.is_running and self.late.starter == self.prompt.asker
+        is_askers = self.prompt.is_running and self.driver.state.starter.sender == self.prompt.asker
         is_prompted = is_askers and not self.prompt.chat.unprompted
         inert = self.connection.vendor.list_inert_arguments(permission.tool_call)
         return is_prompted and self.prompt.allowances.offer(permission, request, inert)

@@ -14,6 +14,7 @@ from corral.core.system.mounts import is_usable_folder
 from corral.core.wire.status_facts import Failure
 from corral.runner.acp import errors, quotas
 from corral.runner.acp.errors import LoginRequiredError, NotFoundError
+from corral.runner.acp.machine.events import Traits
 from corral.runner.acp.rpc import RequestError, RequestHandler, RpcPeer
 from corral.runner.acp.script_run import ScriptRun
 from corral.runner.acp.start_queue import StartQueue
@@ -94,6 +95,18 @@ class Connection:
         """Whether a new process of the agent could continue the session."""
         can_load = as_object(self.hello.get("agentCapabilities")).get("loadSession")
         return bool(can_load) or "resume" in self.read_capabilities("sessionCapabilities")
+
+    def describe_traits(self) -> Traits:
+        vendor = self.vendor
+        return Traits(
+            starts_own_turns=vendor.marks_own_cycles,
+            reports_all_calls=vendor.reports_all_calls,
+            reports_cost_after_cancel=vendor.reports_cost_after_cancel,
+            pursues_goals_alone=vendor.pursues_goals_alone,
+            can_restore=self.can_restore,
+            can_end_program=vendor.commands_outlive_program and bool(self.program.processes),
+            has_timers=self.has_timers,
+        )
 
     def read_capabilities(self, group: str) -> dict[str, Any]:
         return as_object(as_object(self.hello.get("agentCapabilities")).get(group))

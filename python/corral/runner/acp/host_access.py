@@ -11,6 +11,8 @@ from typing import Final
 from corral.core.crashpoints import crashpoint
 from corral.core.shapes import as_list, as_object
 from corral.runner import crashpoints
+from corral.runner.acp.driver import Driver
+from corral.runner.acp.machine import events
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.questions.approvals import YES_OR_NO, Permission
@@ -68,13 +70,14 @@ class HostAccess:
     def _may_ask(self) -> bool:
         return self._network.may_ask and self._plan.permissions != "deny"
 
-    async def follow_up(self, prompt: Prompt, request: PrepareRequest) -> str:
+    async def follow_up(self, prompt: Prompt, request: PrepareRequest, driver: Driver) -> str:
         """After the agent's turn, ask and give the prompt the answer. Return its stop reason."""
         answer = await self._answer_requests(prompt)
         if answer and prompt.is_cancelled:
             return "cancelled"
         if answer and prompt.follow_up is None:  # otherwise the words of a denial are next
-            prompt.follow_up = replace(request, prompt=answer.encode(), attachments=None)
+            follow_up = replace(request, prompt=answer.encode(), attachments=None)
+            driver.feed(events.FollowUpQueued(follow_up))
         return "end_turn"
 
     async def _answer_requests(self, prompt: Prompt) -> str:
@@ -125,7 +128,7 @@ class HostAccess:
             return False
         facts = CommandFacts(self._secrets.redact_json(reason)[:REASON_MAX_CHARS], SCOPE)
         permission = Permission({}, asyncio.Future(), YES_OR_NO, heading=heading, facts=facts)
-        prompt.expects_reply = False
+        prompt.actions += 1
         await self._questions.wait_for_answer(permission)
         return permission.allowed.result()
 

@@ -34,4 +34,4 @@ def open_question(
     *,
     late: bool = False,
 ) -> Question:
-    return conversation.open_question(permission, turn, on_progress, late=late)
+    return conversation.replies.open_question(permission, turn, on_progress, late=late)

@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from corral.runner.acp.connection import Connection
-from corral.runner.acp.prompt import Prompt, State
+from corral.runner.acp.driver import Driver
+from corral.runner.acp.machine import events
+from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.questions.approvals import YES_OR_NO, Permission
 from corral.runner.acp.questions.open_questions import Questions
 from corral.runner.acp.session.selectors import MODE, Selectors
@@ -27,6 +29,9 @@ REFUSAL: Final = f"{NOT_RUN} It changes the agent's installation, login or remot
 
 @dataclass(frozen=True, slots=True)
 class CommandGuard:
+    """The check of one prompt before it is sent."""
+
+    driver: Driver
     connection: Connection
     selectors: Selectors
     questions: Questions
@@ -41,7 +46,7 @@ class CommandGuard:
         if objection := self._find_objection(prompt):
             prompt.transcript.add_paragraph(REFUSAL.format(objection))
             return False
-        if self.connection.plan.permissions == "allow" or await self._ask(prompt, command):
+        if self.connection.plan.permissions == "allow" or await self._ask(command):
             return True
         if not prompt.is_cancelled:
             prompt.transcript.add_paragraph(NOT_RUN)
@@ -58,16 +63,15 @@ class CommandGuard:
             return "this conversation is in a read-only or plan mode"
         return ""
 
-    async def _ask(self, prompt: Prompt, command: str) -> bool:
+    async def _ask(self, command: str) -> bool:
         line = command.strip()
         tool_call = {"kind": "execute", "title": line, "rawInput": {"command": line}}
         shown = self.secrets.redact_json(tool_call)
         permission = Permission(shown, asyncio.Future(), YES_OR_NO, heading=HEADING)
         call = self.work.block("command", tool_call)
-        prompt.state = State.CONFIRMING
+        self.driver.feed(events.ConfirmationAsked())
         await self.questions.wait_for_answer(permission)
-        if not prompt.is_cancelled:
-            prompt.state = State.STARTING
+        self.driver.feed(events.ConfirmationEnded())
         if permission.allowed.result():
             self.work.approve(call)
         return permission.allowed.result()

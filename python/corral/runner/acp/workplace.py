@@ -272,10 +272,9 @@ class Workplace:
         self.location = self.location._replace(branch=branch)
         self._holding = self._holding._replace(branch=branch)
 
-    def end_request(self, prompt: Prompt) -> None:
+    def end_request(self, prompt: Prompt, *, has_reply: bool) -> None:
         if self._merges is None:
             return
-        has_reply = prompt.has_stop_reason and not prompt.is_cancelled
         if news := self._merges.end_request(was_sent=prompt.is_running, has_reply=has_reply):
             prompt.transcript.note(news)
 

@@ -52,7 +52,7 @@ class Desk:
         self.locks = TerminalLocks(channels / f"terminals-{pool.agent}")
         self.switching: set[str] = set()
         self.helpers: set[Conversation] = set()  # which only fork a session
-        pool.is_in_terminal = self.locks.is_in_use
+        pool.roster.is_in_terminal = self.locks.is_in_use
 
     @property
     def leaders(self) -> set[int]:
@@ -74,7 +74,7 @@ class Desk:
         if not is_harmless and self.find_holder(request):
             return IN_TERMINAL
         warm = self.pool.find_conversation(request.session)
-        has_turn = warm is not None and self.pool.has_turn(warm)
+        has_turn = warm is not None and warm.has_turn
         interrupts = order.last_command is HANDOFF and has_turn
         return CHANNEL_BUSY if interrupts or request.session in self.switching else None
 

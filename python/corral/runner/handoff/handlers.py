@@ -109,12 +109,12 @@ class DeskHandlers:
             raise UsageError("the conversation was taken back in its chat")
         workplace = desk.locate_chat(chat)
         warm = desk.pool.find_conversation(chat.session)
-        if chat.session in desk.switching or (warm and desk.pool.has_turn(warm)):
+        if chat.session in desk.switching or (warm and warm.has_turn):
             return {"waits_for": "answer" if warm and warm.question else "turn"}
         launch = self._describe_launch(chat, workplace)  # an error must stop no background work
         if warm:
             desk.pool.retire(warm, MOVED if warm.late.would_interrupt(exited=False) else "")
-        if desk.pool.has_process(workplace.channel):
+        if desk.pool.roster.has_process(workplace.channel):
             return {"waits_for": "adapter"}
         if self._has_other_branch(workplace):
             await self._keep_own_branch(chat, workplace)

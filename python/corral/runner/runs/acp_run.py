@@ -24,6 +24,7 @@ from corral.runner import crashpoints
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
 from corral.runner.acp.errors import add_progress, allow_retry, explain_missing_program
+from corral.runner.acp.machine import events
 from corral.runner.acp.output import retry_notes
 from corral.runner.acp.pool import Pool
 from corral.runner.acp.questions import open_questions
@@ -47,7 +48,6 @@ from corral.runner.replies.outcome import (
     with_attachments,
 )
 from corral.runner.runs.base_run import BaseRun
-from corral.runner.supervision import reboots
 from corral.runner.supervision.agent_process import MESSAGE_MAX_BYTES
 from corral.runner.tasks import report_errors
 
@@ -156,7 +156,7 @@ class AcpRun(BaseRun):
         self._pool.shown_notes.erase_channel(conversation.workplace.channel)
         if conversation.workplace.location.project in self._plan.forges:
             self._pool.work.store_session(self._request.turn, self._request.session)
-        if process := conversation.agent_process:  # a warm process has earlier turns' output
+        if process := conversation.connection.process:  # a warm process has earlier turns' output
             process.stderr_bytes = 0
             process.stdout.tail = b""
         result = await self._begin(conversation)
@@ -168,7 +168,10 @@ class AcpRun(BaseRun):
         leftovers = await self._settle_processes(conversation, result)
         is_shut_down = self._cause is Cause.STOP and result.outcome == RunOutcome.KILLED
         if is_shut_down:
-            conversation.work.leave_mark(self._judge_shutdown(conversation) or obstacle)
+            of_shutdown = conversation.recorder.history.find_obstacle(
+                self._pool.shutdown, is_sandboxed=conversation.connection.is_sandboxed
+            )
+            conversation.work.leave_mark(of_shutdown or obstacle)
         if missing := _find_missing_program(conversation.connection, result):
             result = notice(RunOutcome.START_FAILED, missing)
         elif result.outcome == RunOutcome.EXIT_NONZERO:
@@ -193,29 +196,15 @@ class AcpRun(BaseRun):
             return result
         return completed
 
-    def _judge_shutdown(self, conversation: Conversation) -> Obstacle | None:
-        """Return why the runner's shutdown does not count as a planned restart, if it does not."""
-        # The retry of a task that has rebooted or switched the machine could do that again.
-        account = conversation.account
-        is_able = not conversation.connection.is_sandboxed and reboots.is_administrator()
-        since_command_s = mono_s() - account.last_command_s
-        if self._pool.is_rebooting:
-            is_suspect = is_able and since_command_s < reboots.SUSPECT_S
-            return Obstacle.REBOOT if account.has_named_reboot or is_suspect else None
-        if self._pool.is_switching:
-            is_suspect = is_able and since_command_s < reboots.SWITCH_SUSPECT_S
-            return Obstacle.SHUTDOWN if account.has_named_switch or is_suspect else None
-        return None if self._pool.is_restarting else Obstacle.SHUTDOWN
-
     def _collect_output(self, conversation: Conversation) -> tuple[bytes, bytes]:
         """Return the ends of the agent's stdout and stderr, for the operator."""
         stdout = stderr = b""
-        if process := conversation.agent_process:
+        if process := conversation.connection.process:
             stdout = process.stdout.tail
             stderr = process.stderr_tail
             self.stderr_bytes = process.stderr_bytes
-        if isinstance(conversation.prompt_result, AgentError):
-            stderr += conversation.prompt_result.diagnosis.encode(errors="replace")
+        if isinstance(conversation.current.result, AgentError):
+            stderr += conversation.current.result.diagnosis.encode(errors="replace")
         return stdout, stderr
 
     def _complete_result(self, conversation: Conversation, result: RunResult) -> RunResult:
@@ -224,7 +213,7 @@ class AcpRun(BaseRun):
         if result.outcome in _KEEP_TEXT and prompt.transcript.has_answer:
             notes, text = prompt.transcript.split_notes()
             result = replace(result, heard=notes, reply=text)
-        if conversation.is_payer(self._request):
+        if conversation.session.settings.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         result = self._add_retry_facts(conversation, result)
         self._settle_notes(conversation, result)
@@ -237,7 +226,7 @@ class AcpRun(BaseRun):
     def _settle_notes(self, conversation: Conversation, result: RunResult) -> None:
         """Keep the runner's notes for a later turn, unless the chat gets them now."""
         channel = conversation.workplace.channel
-        transcript = conversation.prompt_transcript
+        transcript = conversation.current.transcript
         if result.failure.safe_stop_ms:
             notes = result.heard or transcript.split_notes()[0]
             retry_notes.store_notes(channel, notes, transcript.settings_reply)
@@ -255,13 +244,10 @@ class AcpRun(BaseRun):
             if not await conversation.cancel():
                 await self._pool.stop(conversation)
             return conversation.list_leftovers()
-        if result.outcome == RunOutcome.AGENT_ERROR and conversation.stays_after_error():
-            return [Leftover.KEPT]
-        account = conversation.account
-        if result.outcome == RunOutcome.AGENT_ERROR and not (
-            account.has_own_calls or account.has_work()
-        ):
-            conversation.expect_stop()  # a turn of its own may have begun, but has done nothing
+        if result.outcome == RunOutcome.AGENT_ERROR:
+            conversation.driver.feed(events.ErrorReturned())
+            if conversation.closing is None:
+                return [Leftover.KEPT]
         await self._pool.stop(conversation)
         return []
 
@@ -273,8 +259,9 @@ class AcpRun(BaseRun):
         result = add_progress(result, has_ended_call=conversation.work.has_progress)
         if result.outcome == RunOutcome.AGENT_ERROR:
             retried = allow_retry(result) if may_retry else result
-            prompt = conversation.current
-            if retried.failure.safe_stop_ms and prompt.is_command and prompt.may_work_unseen:
+            sent = conversation.current.expectations
+            is_unseen_command = sent is not None and sent.is_command and sent.may_work_unseen
+            if retried.failure.safe_stop_ms and is_unseen_command:
                 # A command is repeated without a note that part of it may be done.
                 return add_facts(result, obstacle=Obstacle.NO_PROOF)
             return retried
@@ -305,10 +292,14 @@ class AcpRun(BaseRun):
             is_retry = bool(self._request.origin.start_by_ms)
             notes = retry_notes.read_notes(conversation.workplace.channel, is_retry=is_retry)
             if is_retry or not self._request.order.has_move:
-                conversation.prompt_transcript.carry_notes(notes)
+                conversation.current.transcript.carry_notes(notes)
             return None
         question = conversation.question
-        if question is None or mono_s() >= question.expires_at_s or conversation.has_exited:
+        if (
+            question is None
+            or mono_s() >= question.expires_at_s
+            or conversation.connection.has_exited
+        ):
             return notice(RunOutcome.APPROVAL_EXPIRED)
         return await self._apply_answer(conversation, question)
 
@@ -353,7 +344,7 @@ class AcpRun(BaseRun):
         elif late:
             return _build_reply(open_questions.SKIPPED)
         elif not conversation.current.is_running:
-            conversation.prompt_transcript.note(open_questions.SKIPPED)
+            conversation.current.transcript.note(open_questions.SKIPPED)
         return None
 
     async def _confirm_late_answer(
@@ -376,15 +367,15 @@ class AcpRun(BaseRun):
         reporter = report_errors(asyncio.create_task(self._report_progress(conversation)))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._plan.turn_timeout_s):
-                await self._wait_for_attention(conversation, conversation.find_open_request)
+                await self._wait_for_attention(conversation, conversation.questions.find_next)
                 # This returns at once, unless the only open requests are async forms.
                 async with asyncio.timeout(ASYNC_FORM_DELAY_S):
                     await self._wait_for_attention(conversation, lambda: questions.blocks_agent)
         reporter.cancel()
         conversation.secrets.reload()
-        if conversation.has_exited:
+        if conversation.connection.has_exited:
             await self._pool.stop(conversation)  # its last response may still be in the pipe
-        if conversation.prompt_result == "end_turn" and (forms := questions.list_async()):
+        if conversation.current.result == "end_turn" and (forms := questions.list_async()):
             if not self.ending:
                 return self._ask(conversation, forms[0])
             questions.cancel_pending()
@@ -392,16 +383,16 @@ class AcpRun(BaseRun):
 
     def _choose_result(self, conversation: Conversation) -> RunResult:
         """Several things may have ended the wait at once. A finished reply counts first."""
-        ended_with = conversation.prompt_result
+        ended_with = conversation.current.result
         if isinstance(ended_with, str):
             return self._reply(conversation)
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
         if isinstance(ended_with, AgentError):
             return ended_with.build_notice()
-        if conversation.has_exited:
+        if conversation.connection.has_exited:
             return notice(RunOutcome.EXIT_NONZERO)
-        if permission := conversation.find_open_request():
+        if permission := conversation.questions.find_next():
             return self._ask(conversation, permission)
         return notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
 
@@ -409,7 +400,9 @@ class AcpRun(BaseRun):
         self, conversation: Conversation, has_question: Callable[[], object]
     ) -> None:
         while True:
-            has_ended = conversation.prompt_result is not None or conversation.has_exited
+            has_ended = (
+                conversation.current.result is not None or conversation.connection.has_exited
+            )
             if self.ending or has_ended or has_question():
                 return
             conversation.changed.clear()
@@ -419,20 +412,20 @@ class AcpRun(BaseRun):
         """An unchanged report means that the agent is active, as when it thinks."""
         report_count = 0
         previous = _Report()
-        updates_reported = conversation.update_count
+        updates_reported = conversation.current.updates
         started_s = reported_s = mono_s()
         while self._plan.progress and report_count < PROGRESS_REPORTS_MAX:
             delay_s = PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**report_count
             await asyncio.sleep(min(delay_s, PROGRESS_INTERVAL_MAX_S))
-            if conversation.ends_in_error_text():
+            if conversation.connection.vendor.find_hidden_error(conversation.current.last_chunk):
                 continue  # only the operator may see an error's own text
             report = _build_report(conversation, elapsed_s=mono_s() - started_s)
             is_due = mono_s() - reported_s >= PROGRESS_INTERVAL_MAX_S
-            is_active = conversation.update_count != updates_reported
+            is_active = conversation.current.updates != updates_reported
             if report != previous or (is_due and is_active):
                 report_count += 1
                 previous = report
-                updates_reported = conversation.update_count
+                updates_reported = conversation.current.updates
                 reported_s = mono_s()
                 self._send_report(report)
 
@@ -449,7 +442,7 @@ class AcpRun(BaseRun):
     def _ask(
         self, conversation: Conversation, permission: Permission | Form, *, late: bool = False
     ) -> RunResult:
-        question = conversation.open_question(
+        question = conversation.replies.open_question(
             permission, self._request.turn, self._on_progress, late=late
         )
         crashpoint(crashpoints.ASKED)
@@ -466,7 +459,7 @@ class AcpRun(BaseRun):
         has_text = transcript.has_answer and bool(transcript.text.strip())
         has_failed = prompt.result == "refusal"
         compaction = transcript.compaction.get("status")
-        if prompt.denied and (prompt.result == "cancelled" or not has_text):
+        if prompt.status.denied and (prompt.result == "cancelled" or not has_text):
             transcript.note("Permission was denied, and the agent stopped.")
         elif note := _STOP_NOTES.get(str(prompt.result)):
             transcript.note(note)
@@ -475,7 +468,7 @@ class AcpRun(BaseRun):
             has_failed = True
         elif compaction == "completed" and not has_text:
             transcript.add_paragraph(COMPACTED)
-        conversation.attach_schedule_requests()
+        conversation.replies.attach_schedule_requests()
         if self._has_returned_nothing(conversation):
             for warning in transcript.notices:
                 transcript.add_paragraph(warning)
@@ -525,7 +518,7 @@ def _find_missing_program(connection: Connection, result: RunResult) -> str:
 
 def _build_report(conversation: Conversation, *, elapsed_s: float) -> _Report:
     conversation.secrets.reload()
-    transcript = conversation.prompt_transcript
+    transcript = conversation.current.transcript
     text, activity = transcript.progress()
     if not activity and elapsed_s >= PROGRESS_INTERVAL_MAX_S:  # most calls end between reports
         activity = conversation.work.latest.encode()

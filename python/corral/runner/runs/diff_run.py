@@ -176,7 +176,7 @@ class DiffRun(TaskRun):
         """Return the running agent's workplace, or else one with the stored rules for files."""
         self._secrets.reload()
         warm = self._pool.find_conversation(self._request.session)
-        if warm is not None and warm.agent_process is not None:
+        if warm is not None and warm.connection.process is not None:
             return warm.workplace
         workplace = self._pool.locate_workplace(self._request)
         project = workplace.location.project

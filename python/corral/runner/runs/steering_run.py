@@ -6,8 +6,8 @@ from collections.abc import Callable
 from corral.core.crashpoints import crashpoint, register
 from corral.runner.acp.content import is_slash_command
 from corral.runner.acp.conversation import Conversation
+from corral.runner.acp.machine.state import Confirming, Preparing, Running
 from corral.runner.acp.pool import Pool
-from corral.runner.acp.prompt import State
 from corral.runner.acp.session.command_handlers import run_calls
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunPhase, RunResult
 from corral.runner.replies.outcome import Cause, notice
@@ -47,7 +47,8 @@ class SteeringRun(BaseRun):
         if conversation is None:
             self._finish(notice(RunOutcome.NOT_STEERED, "no turn is running"))
             return
-        while conversation.current.state is State.STARTING:  # noqa: ASYNC110  its turn has a timeout
+        state = conversation.driver.state
+        while isinstance(state.request.phase, Preparing):  # noqa: ASYNC110  its turn has a timeout
             await asyncio.sleep(START_POLL_S)
         if obstacle := self._find_obstacle(conversation):
             result = notice(RunOutcome.NOT_STEERED, obstacle)
@@ -69,14 +70,14 @@ class SteeringRun(BaseRun):
         is_plain = not (order.has_move or order.calls or is_slash_command(order.text) or is_shared)
         if request.files or not (is_instant or is_plain):
             return "files and commands need a turn of their own"
-        is_open = prompt.state in (State.RUNNING, State.CONFIRMING)
+        is_open = isinstance(prompt.status.phase, Running | Confirming)
         if not is_open or prompt.follow_up or conversation.closing:
             return "no turn is running"
         if call and call.command.is_for_any_sender:
             return ""
         if request.sender != prompt.asker:
             return "the running turn is another sender's"
-        if conversation.question or conversation.find_open_request():
+        if conversation.question or conversation.questions.find_next():
             return "a question is open"
         return ""
 

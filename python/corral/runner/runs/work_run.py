@@ -1,7 +1,6 @@
 """A turn that lists the background work of some conversations, or ends it."""
 
 import asyncio
-import math
 from collections.abc import Callable
 
 from corral.core.clock import wall_ms
@@ -9,8 +8,9 @@ from corral.core.crashpoints import crashpoint, register
 from corral.core.wire import work
 from corral.core.wire.work import Action, Entry, Fate, Query
 from corral.runner.acp.conversation import Conversation
+from corral.runner.acp.machine import events, stops
+from corral.runner.acp.machine.items import Item
 from corral.runner.acp.pool import Pool
-from corral.runner.acp.work.items import Item
 from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
 from corral.runner.replies.outcome import notice
 from corral.runner.runs.base_run import TaskRun
@@ -51,50 +51,19 @@ class WorkRun(TaskRun):
             self._finish(RunResult(RunOutcome.COMPLETED, reply, "", went=True))
 
     async def _handle(self, conversation: Conversation, index: int) -> list[Entry]:
-        conversation.account.scan(math.inf)
-        endings = conversation.account.endings
-        if self._query.action is Action.STOP_LOOPS:  # as after `!new`
-            waker = conversation.waker
-            waker.retired_ms = max(waker.retired_ms, self._query.before_ms)
+        state = conversation.driver.scan()
+        items = state.inventory.items
+        ended = state.inventory.endings.items
         if self._query.action is Action.LIST:
-            items = [*conversation.account.items, *self._list_wakes(endings.items)]
-            fates = dict.fromkeys(items, Fate.RUNNING)
+            fates = dict.fromkeys([*items, *stops.list_due_reports(state, ended)], Fate.RUNNING)
         else:
-            wakes = self._list_wakes(endings.take(self._is_meant))
-            chosen = [item for item in conversation.account.items if self._is_meant(item)]
-            may_revive = self._may_revive_task(conversation)
-            fates = {}
-            if chosen or may_revive:
-                fates = await self._pool.end_work(conversation, chosen, forbids_wakes=may_revive)
-            fates |= dict.fromkeys(wakes, Fate.ENDED)
+            order = events.StopOrder(self._query, self._request.sender, self._request.origin.task)
+            chosen = stops.select_items(items, order)
+            reports = stops.list_due_reports(state, stops.select_items(ended, order))
+            await conversation.driver.run(events.StopOrdered(order))
+            fates = {item: stops.find_fate(state, item) for item in chosen}
+            fates |= dict.fromkeys(reports, Fate.ENDED)
         return [_describe(item, index, fate) for item, fate in fates.items()]
-
-    def _may_revive_task(self, conversation: Conversation) -> bool:
-        """Whether work could wake the agent while its history ends in the stopped task's error."""
-        account = conversation.account
-        if self._query.action is not Action.STOP_TASK or not conversation.late.has_failed:
-            return False
-        task = self._request.origin.task
-        is_latest = account.prompter.belongs_to(task) or account.cause.belongs_to(task)
-        return is_latest and any(item.wakes_agent for item in account.items)
-
-    def _list_wakes(self, ended: list[Item]) -> list[Item]:
-        """Return the turns that this work is about to cause, so that a stop can prevent them."""
-        if not (self._pool.plan.auto_continue and self._pool.plan.late_output):
-            return []
-        origins = dict.fromkeys(item.origin for item in ended)
-        return [Item(work.WorkKind.TURN, "", origin) for origin in origins]
-
-    def _is_meant(self, item: Item) -> bool:
-        query = self._query
-        if item.origin.asked_ms > query.before_ms:
-            return False
-        if query.action is Action.STOP_LOOPS and item.kind not in work.LOOPS:
-            return False
-        task = self._request.origin.task
-        if query.action is Action.STOP_TASK and not item.origin.belongs_to(task):
-            return False
-        return query.everyone or item.origin.sender == self._request.sender
 
 
 def _describe(item: Item, conversation: int, fate: Fate) -> Entry:

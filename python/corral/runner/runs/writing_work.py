@@ -4,11 +4,11 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from corral.core.wire.work import WorkKind
+from corral.runner.acp.agent_control import list_processes
 from corral.runner.acp.conversation import Conversation
+from corral.runner.acp.machine import events
+from corral.runner.acp.machine.items import Command
 from corral.runner.acp.pool import Pool
-from corral.runner.acp.work import commands
-from corral.runner.acp.work.items import Item
 from corral.runner.disk.writers import Work
 from corral.runner.protocol.messages import RunPhase
 from corral.runner.runs.acp_run import AcpRun
@@ -25,24 +25,21 @@ NOTE = (
 class BackgroundCommand:
     """A command that has outlived its request."""
 
-    pool: Pool
     conversation: Conversation
-    item: Item
+    item: Command
 
     def list_processes(self) -> list[Process]:
-        table = self.conversation.processes.read_commands()
-        return [one for one in table.values() if commands.belongs_to(self.item, one, table)]
+        return list_processes([self.item], self.conversation.processes.read_commands())
 
     def stop(self, reason: str) -> None:
         conversation = self.conversation
         writers = self.list_processes()
-        self.item.is_stopped = True
-        conversation.account.begin_stop()
+        conversation.driver.feed(events.KillAnnounced([self.item]))
         conversation.workplace.keep_note(NOTE)
         for process in writers:
             processes.kill(process)
         conversation.late.post_stop(self.item, reason)
-        self.pool.start_ending(conversation, [self.item])
+        conversation.driver.feed(events.ItemsKilled([self.item]))
 
 
 @dataclass(frozen=True)
@@ -52,38 +49,34 @@ class AgentWork:
     It is other work after each change of those: a process inherits its reaped children's counters.
     """
 
-    pool: Pool
     conversation: Conversation
     turn: str
-    background: tuple[Item, ...]
+    background: tuple[Command, ...]
     runs: Iterable[AcpRun] = field(compare=False)
 
     def list_processes(self) -> list[Process]:
-        agent = self.conversation.agent_process
+        agent = self.conversation.connection.process
         table = {one.pid: one for one in agent.list_processes()} if agent else {}
-        return [
-            one
-            for one in table.values()
-            if not any(commands.belongs_to(item, one, table) for item in self.background)
-        ]
+        spared = set(list_processes(self.background, table))
+        return [one for one in table.values() if one not in spared]
 
     def stop(self, reason: str) -> None:
         """The agent stays only for the sake of earlier requests' work."""
         conversation = self.conversation
-        conversation.account.begin_stop()
+        conversation.driver.feed(events.KillAnnounced())
         if run := self._find_run():
             is_first_stop = not run.ending
             run.end_at_limit(reason)
-            if is_first_stop and conversation.account.list_background():
+            if is_first_stop and conversation.driver.state.background:
                 conversation.workplace.keep_note(NOTE)
                 self._kill_commands()
                 return
         elif conversation.question is not None:
-            self.pool.end_question(conversation, reason)
+            conversation.retire_at_question(reason)
         else:
-            self.pool.retire(conversation, reason)
-        if conversation.agent_process is not None:
-            conversation.agent_process.kill_all()
+            conversation.retire(reason)
+        if conversation.connection.process is not None:
+            conversation.connection.process.kill_all()
 
     def _find_run(self) -> AcpRun | None:
         for run in self.runs:
@@ -102,19 +95,20 @@ class AgentWork:
 def list_work(pool: Pool, runs: Iterable[AcpRun]) -> Iterator[Work]:
     """Yield nothing for an idle agent."""
     for conversation in pool.list_open():
-        account = conversation.account
-        background = tuple(filter(_is_live_command, account.list_background()))
-        is_busy = pool.has_turn(conversation) or conversation.has_background_work
-        if not (is_busy or background) and account.list_items(WorkKind.COMMAND):
-            account.scan(0.0)  # without late output, nothing else looks between turns
-        if is_busy or account.list_items(WorkKind.COMMAND):
-            yield AgentWork(pool, conversation, conversation.current.turn, background, runs)
+        state = conversation.driver.state
+        commands = [item for item in state.background if isinstance(item, Command)]
+        background = tuple(filter(_is_alive, commands))
+        is_busy = not conversation.is_idle
+        if not (is_busy or background) and state.inventory.commands:
+            conversation.driver.scan(0.0)  # without late output, nothing else looks between turns
+        if is_busy or state.inventory.commands:
+            yield AgentWork(conversation, conversation.current.turn, background, runs)
             for item in background:
-                yield BackgroundCommand(pool, conversation, item)
+                yield BackgroundCommand(conversation, item)
 
 
-def _is_live_command(item: Item) -> bool:
+def _is_alive(item: Command) -> bool:
     try:
-        return item.kind is WorkKind.COMMAND and any(map(processes.is_alive, item.processes))
+        return any(map(processes.is_alive, item.processes))
     except OSError:
         return True

@@ -5,12 +5,11 @@ import ctypes
 import os
 import re
 import signal
-from collections.abc import Mapping
 from enum import Enum, auto
-from typing import NamedTuple
 
 from corral.core.system import procfs
 from corral.runner.protocol.plan import TOKEN_VARIABLE
+from corral.runner.supervision import process_table
 
 _READ_BYTES = 128 * 1024
 _PR_SET_PDEATHSIG = 1
@@ -23,7 +22,9 @@ _INTERACTIVE_SHELL = re.compile(
 
 boot_id = procfs.boot_id
 
-Key = tuple[int, int]  # pid and start time
+Key = process_table.Key
+Process = process_table.Process
+list_ancestors = process_table.list_ancestors
 
 
 class Reaction(Enum):
@@ -32,26 +33,6 @@ class Reaction(Enum):
     DIES = auto()
     HANDLES = auto()
     IGNORES = auto()
-
-
-class Process(NamedTuple):
-    """One process. ``start_ticks`` counts from boot, and ``alive`` is false for a zombie.
-
-    A process whose main thread has exited looks like a zombie, but is alive while others run.
-    ``session`` is 0 if the session leader is outside this PID namespace, as in a container.
-    """
-
-    pid: int
-    ppid: int
-    pgid: int
-    session: int
-    start_ticks: int
-    alive: bool
-    of_kernel: bool = False
-
-    @property
-    def key(self) -> Key:
-        return self.pid, self.start_ticks
 
 
 def parse_stat(text: bytes) -> Process:
@@ -86,16 +67,6 @@ def read_table() -> dict[int, Process]:
     """Return all visible processes by pid. Raises `OSError` if /proc cannot be read."""
     processes = (read(int(name)) for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
     return {process.pid: process for process in processes if process is not None}
-
-
-def list_ancestors(process: Process, table: Mapping[int, Process]) -> list[Process]:
-    """Return the nearest first. The table is no atomic snapshot, so it may contain a cycle."""
-    ancestors: list[Process] = []
-    parent = table.get(process.ppid)
-    while parent and parent not in ancestors:
-        ancestors.append(parent)
-        parent = table.get(parent.ppid)
-    return ancestors
 
 
 def read_tokens(pid: int) -> frozenset[str]:

@@ -5,6 +5,7 @@ import grp
 import os
 import re
 import subprocess
+from enum import IntEnum, auto
 from typing import Final
 
 QUERY_TIMEOUT_S: Final = 3.0
@@ -17,6 +18,15 @@ _REBOOT: Final = re.compile(
 _SWITCH: Final = re.compile(
     r"\b(?:nixos-rebuild|nixos-upgrade|switch-to-configuration|nh\s+os|colmena|deploy-rs)\b"
 )
+
+
+class Shutdown(IntEnum):
+    """Why the runner stops. If several causes apply, the highest counts."""
+
+    UNPLANNED = auto()
+    RESTART = auto()  # it counts as a kill
+    SWITCH = auto()  # likewise, unless the agent may have started it
+    REBOOT = auto()  # likewise, also in the next boot
 
 
 def is_machine_stopping() -> bool:

@@ -68,7 +68,7 @@ async def test_a_closed_question_cannot_be_approved(runner, monkeypatch, end):
 
 
 async def test_no_answer_means_no(runner, monkeypatch):
-    monkeypatch.setattr("corral.runner.acp.pool.mono_s", lambda: math.inf)
+    monkeypatch.setattr("corral.runner.acp.questions.open_questions.mono_s", lambda: -1e9)
     await runner.start()
     await runner.run(ASK)
     assert await until_true(lambda: runner.decisions, WAIT_S, "a response") == ["cancelled"]

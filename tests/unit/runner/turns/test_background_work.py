@@ -12,10 +12,8 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import Action, Query
 from corral.local.servers.wait import until_true
-from corral.runner.acp import pool
-from corral.runner.acp.output import late_output
+from corral.runner.acp.machine import own_turns, signs, waits
 from corral.runner.acp.session import slash_commands
-from corral.runner.acp.work import account
 from corral.runner.protocol.messages import Finished, Go, Late
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.vendors import claude, claude_work, codex
@@ -128,7 +126,7 @@ async def test_a_timer_ends_with_its_program_and_no_later_process_revives_it(run
 
 async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(runner, monkeypatch):
     monkeypatch.setattr(slash_commands, "LIST_WAIT_S", 0)
-    monkeypatch.setattr(account, "GOAL_PAUSE_MS", 600_000)
+    monkeypatch.setattr(signs, "GOAL_PAUSE_MS", 600_000)
     await runner.start(command=CODEX, late_output=True)
     await say(runner, "/goal pass the tests", b"bob")
     await stop(runner, f"sh {WORK}")  # another person's request
@@ -141,7 +139,7 @@ async def test_a_goal_is_cleared_at_a_stop_and_paused_in_a_restored_session(runn
 
 
 async def test_the_death_of_the_program_is_the_death_of_the_agent(runner, monkeypatch):
-    monkeypatch.setattr(pool, "BACKGROUND_SCAN_S", 0.01)
+    monkeypatch.setattr(waits, "BACKGROUND_SCAN_S", 0.01)
     settings = {"auto_continue": True, "environment": {"PROGRAM": "app-server"}}
     await runner.start(command=CODEX, late_output=True, **settings)
     program = int(await say(runner, "show program"))
@@ -185,7 +183,7 @@ async def test_such_an_error_during_a_prompt_follows_the_reply(runner):
 
 
 async def test_turns_that_post_nothing_still_reach_the_producer(runner, monkeypatch):
-    monkeypatch.setattr(late_output, "SILENT_TURNS_MAX_S", 0)
+    monkeypatch.setattr(own_turns, "SILENT_TURNS_MAX_S", 0)
     await runner.start(command=CLAUDE, late_output=True)
     states = ["running", "idle", "running"]
     turns = [sdk_message(subtype="session_state_changed", state=state) for state in states]

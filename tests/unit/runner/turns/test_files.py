@@ -11,7 +11,7 @@ import pytest
 from corral.core.wire import attachments
 from corral.core.wire.attachments import Attachment
 from corral.local.servers.wait import until_true
-from corral.runner.acp.output import late_output
+from corral.runner.acp.machine import own_turns
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.projects.workspace import Workspace
 from corral.runner.protocol.plan import OutputRules
@@ -63,7 +63,7 @@ async def test_a_file_from_a_time_when_two_were_working_is_not_sent(shared):
 async def test_a_background_command_makes_files_its_own_only_while_it_runs(
     runner, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(late_output, "REPORT_GRACE_S", 600)
+    monkeypatch.setattr(own_turns, "REPORT_GRACE_S", 600)
     await runner.start(working_directory=str(tmp_path), late_output=True)
     os.mkfifo(tmp_path / "go")
     await runner.say("sh (read line <go; printf late >chart) >/dev/null 2>&1 &")

@@ -8,7 +8,8 @@ import pytest
 
 from corral.core.clock import mono_s
 from corral.local.servers.wait import until_true
-from corral.runner.acp import pool, prompt
+from corral.runner.acp import observers, prompt
+from corral.runner.acp.machine import waits
 from corral.runner.acp.output import late_output
 from corral.runner.protocol.late import RateLimit
 from corral.runner.protocol.messages import Forget, Late
@@ -46,11 +47,11 @@ async def test_the_next_runner_sends_uncommitted_output_and_then_a_notice(runner
 
 
 async def test_background_work_is_stopped_at_its_timeout(runner, monkeypatch):
-    monkeypatch.setattr(pool, "BACKGROUND_SCAN_S", 0.01)
+    monkeypatch.setattr(waits, "BACKGROUND_SCAN_S", 0.01)
     await runner.start(late_output=True, background_timeout_s=300)
     command = Path("/proc", await runner.say(START_COMMAND), "cwd")
     assert command.exists()
-    monkeypatch.setattr(late_output, "mono_s", lambda: mono_s() + 300)
+    monkeypatch.setattr(observers, "mono_s", lambda: mono_s() + 300)
     assert "background_timeout_s" in (await runner.wait_for(Late)).result.detail
     assert not command.exists()
 

@@ -1,7 +1,7 @@
 """Messages for the running prompt."""
 
 from corral.core.wire.steering import STEER_ID
-from corral.runner.acp.prompt_driver import CORRECTION_LOST
+from corral.runner.acp.machine.prompts import CORRECTION_LOST
 from corral.runner.protocol.messages import Finished, Go
 from tests.unit.runner.runner_host import prepare_request
 

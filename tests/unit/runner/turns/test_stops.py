@@ -9,7 +9,7 @@ import pytest
 from corral.core.failures.kinds import Leftover
 from corral.core.failures.texts import LEFTOVERS
 from corral.local.servers.wait import until_true
-from corral.runner.acp import conversation
+from corral.runner.acp import agent_control
 from corral.runner.acp.output import late_output
 from corral.runner.protocol.messages import Finished, Go, Kill, Late
 from corral.runner.supervision import processes, termination
@@ -133,7 +133,7 @@ async def test_a_command_in_an_earlier_shell_ends_with_that_shell(runner):
 
 
 async def test_an_agent_that_does_not_stop_takes_earlier_commands_with_it(runner, monkeypatch):
-    monkeypatch.setattr(conversation, "CANCEL_GRACE_S", 0.05)
+    monkeypatch.setattr(agent_control, "CANCEL_GRACE_S", 0.05)
     await runner.start()
     server = await runner.say(SERVER)
     assert await stop(runner, f"sh {WORK}\nsteer never") == LEFTOVERS[Leftover.EARLIER_ENDED]

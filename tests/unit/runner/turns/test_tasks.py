@@ -10,8 +10,8 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import Action, Query
 from corral.local.servers.wait import until_true
+from corral.runner.acp.agent_control import AgentControl
 from corral.runner.acp.session.unfinished_tasks import NOTE
-from corral.runner.acp.stopper import Stopper
 from tests.unit.runner.runner_host import WAIT_S
 from tests.unit.runner.turns.test_background_work import (
     CHANNEL,
@@ -45,7 +45,7 @@ async def test_the_stop_of_a_task_ends_its_work_and_the_agents_reaction(runner, 
     async def cancel_turn(_):
         is_cancelled.set()
 
-    monkeypatch.setattr(Stopper, "cancel_turn", cancel_turn)
+    monkeypatch.setattr(AgentControl, "cancel_turn", cancel_turn)
     await runner.start(command=CLAUDE, late_output=True)
     server = await start_command(runner, "server")
     wake = sdk_message(subtype="session_state_changed", state="running")

@@ -1,6 +1,5 @@
 """A question that ends without an answer approves nothing, and is nobody's refusal."""
 
-import math
 import shutil
 
 import pytest
@@ -80,7 +79,7 @@ async def test_the_question_of_an_agent_that_exits_is_closed(runner):
 )
 async def test_the_model_learns_that_an_expiry_was_no_refusal(runner, monkeypatch, end):
     if end == "timer":
-        monkeypatch.setattr("corral.runner.acp.pool.mono_s", lambda: math.inf)
+        monkeypatch.setattr("corral.runner.acp.questions.open_questions.mono_s", lambda: -1e9)
     await runner.start()
     question = await runner.run(ASK)
     if end == "expired at the gateway":

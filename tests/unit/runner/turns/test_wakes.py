@@ -12,9 +12,10 @@ import pytest
 from corral.core.wire.chats import Chat
 from corral.core.wire.work import Action
 from corral.local.servers.wait import until_true
-from corral.runner.acp import pool, waker
+from corral.runner.acp import agent_control
+from corral.runner.acp.machine import commands, endings, own_turns, waits
 from corral.runner.acp.session.live_session import Session
-from corral.runner.acp.work import account, endings, pending_notes
+from corral.runner.acp.work import pending_notes
 from corral.runner.protocol.messages import CHANNEL_BUSY, Late
 from corral.runner.storage.directories import Channel
 from corral.runner.vendors import codex_work
@@ -42,9 +43,9 @@ ENDED = "Background work has ended: `job`."
 
 @pytest.fixture(autouse=True)
 def _hurry(monkeypatch):
-    monkeypatch.setattr(pool, "BACKGROUND_SCAN_S", 0.01)
+    monkeypatch.setattr(waits, "BACKGROUND_SCAN_S", 0.01)
     monkeypatch.setattr(endings, "GATHER_MS", 0)
-    monkeypatch.setattr(account, "SETTLE_MS", 0)
+    monkeypatch.setattr(commands, "SETTLE_MS", 0)
 
 
 async def start(runner, **settings):
@@ -109,7 +110,7 @@ async def test_some_endings_are_no_news(runner, monkeypatch, cause):
     with monkeypatch.context() as patch:
         patch.setattr(endings, "GATHER_MS", 600_000)
         if cause == "kill":
-            patch.setattr(account, "SETTLE_MS", 600_000)
+            patch.setattr(commands, "SETTLE_MS", 600_000)
             wait = f"while grep -qs '^State:.[^Z]' /proc/{pid}/status; do :; done"
             await say(runner, run_call(f"kill {pid}", "sync", f"sh kill {pid}; {wait}"))
         elif cause != "stop":
@@ -122,17 +123,17 @@ async def test_some_endings_are_no_news(runner, monkeypatch, cause):
 
 
 async def test_a_task_is_woken_a_limited_number_of_times(runner, monkeypatch):
-    monkeypatch.setattr(waker, "WAKE", JOB.replace("{", "{{").replace("}", "}}"))
-    monkeypatch.setattr(waker, "WAKES_MAX", 1)
+    monkeypatch.setattr(agent_control, "REPORT", JOB.replace("{", "{{").replace("}", "}}"))
+    monkeypatch.setattr(own_turns, "REPORTS_MAX", 1)
     await start(runner)
     await end(await say(runner, JOB))
     late = await runner.wait_for(Late)
     await end(late.result.reply)
-    assert (await commit(runner, late)).result.reply.decode() == f"{ENDED} {waker.EXHAUSTED}"
+    assert (await commit(runner, late)).result.reply.decode() == f"{ENDED} {own_turns.EXHAUSTED}"
 
 
 async def test_a_wake_asks_for_approval_delays_requests_and_can_be_stopped(runner, monkeypatch):
-    monkeypatch.setattr(waker, "WAKE", "run push\nawait-cancel")
+    monkeypatch.setattr(agent_control, "REPORT", "run push\nawait-cancel")
     await start(runner)
     await end(await say(runner, JOB))
     question = (await runner.wait_for(Late)).result
@@ -143,7 +144,7 @@ async def test_a_wake_asks_for_approval_delays_requests_and_can_be_stopped(runne
 
 
 async def test_a_wake_that_meets_an_outage_can_be_retried_for_its_task(runner, monkeypatch):
-    monkeypatch.setattr(waker, "WAKE", "overloaded\nerror overloaded")
+    monkeypatch.setattr(agent_control, "REPORT", "overloaded\nerror overloaded")
     await start(runner)
     pid = await runner.say(JOB, chat=Chat(task="first").encode().encode())
     await runner.say(SLEEP, chat=Chat(task="second").encode().encode())

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -149,14 +150,20 @@ class Session:
     async def call(self, method: str, **params: object) -> dict[str, Any]:
         return await self._connection.call(method, sessionId=self.id, **params)
 
-    async def send_prompt(self, prompt: Prompt, request: PrepareRequest, text: bytes) -> str:
+    async def send_prompt(
+        self,
+        prompt: Prompt,
+        request: PrepareRequest,
+        text: bytes,
+        on_sent: Callable[[], None] = lambda: None,
+    ) -> str:
         """Send the text with the request's files, and return the stop reason."""
         channel = self._workplace.channel
         if self._plan.auto_continue and not is_slash_command(text):
             self._workplace.add_note(unfinished_tasks.compose_note(channel, prompt.chat.task))
             unfinished_tasks.store_task(channel, prompt.chat.task)
         try:
-            stop_reason = await self._exchange_prompt(prompt, request, text)
+            stop_reason = await self._exchange_prompt(prompt, request, text, on_sent)
         except AgentError as error:
             if refusals.record_error(channel, self.id, error):
                 refusals.mark_repeat(error, in_chat=bool(prompt.chat.place))
@@ -166,14 +173,17 @@ class Session:
             unfinished_tasks.erase_task(channel)
         return stop_reason
 
-    async def _exchange_prompt(self, prompt: Prompt, request: PrepareRequest, text: bytes) -> str:
+    async def _exchange_prompt(
+        self, prompt: Prompt, request: PrepareRequest, text: bytes, on_sent: Callable[[], None]
+    ) -> str:
         connection = self._connection
         self._workplace.provenance.set_working(working=True)
         self.settings.start_spending(request)
         connection.signs.begin_prompt()
         connection.vendor.begin_prompt()
         blocks = self._build_blocks(request, text)
-        prompt.mark_sent()
+        prompt.begin_exchange()
+        on_sent()
         try:
             response = await self.call("session/prompt", prompt=blocks)
             usage.add_usage(self.settings.usage, as_object(response.get("usage")))

@@ -36,8 +36,8 @@ class Interruptions:
         self._channel = channel
         self._stored: list[_List] = []
         self._earlier: list[_List] = []
+        self._untold: list[_List] = []  # of the earlier ones
         self._current = ""
-        self._is_told = False
 
     def load(self) -> None:
         """Read the lists, and erase the expired ones. Call this before each prompt."""
@@ -49,14 +49,14 @@ class Interruptions:
         oldest_ms = wall_ms() - RETENTION_S * 1000
         self._earlier = [stored for stored in self._stored if stored.stored_ms > oldest_ms]
         self._current = ""
-        self._is_told = False
+        self._untold = self._earlier
         self._write(self._earlier)
 
     def take_note(self) -> str:
         """Return the note, once per prompt. It counts as delivered only if the prompt finishes."""
-        if self._is_told or not self._earlier:
+        if not self._untold:
             return ""
-        self._is_told = True
+        self._untold = []
         return "\n- ".join([NOTE, *(earlier.text for earlier in self._earlier)])
 
     def store(self, text: str) -> None:
@@ -68,7 +68,7 @@ class Interruptions:
 
     def finish(self) -> None:
         """Erase the finished prompt's list, and those that it has delivered."""
-        self._write([] if self._is_told else self._earlier)
+        self._write(self._untold)
 
     def erase(self) -> None:
         self._stored = []

@@ -1,9 +1,10 @@
 """Keep on disk what the next process of a conversation must know about this one's work."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from corral.core import logs
-from corral.runner.acp.work.items import Item, describe_lost
+from corral.runner.acp.machine.items import Item, Reported
+from corral.runner.acp.work.descriptions import describe_lost
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
@@ -18,7 +19,7 @@ _log = logs.get("cowboy.runner")
 
 
 class WorkRecord:
-    """It is written while the work runs, so a kill needs no recovery.
+    """The record of the work that a kill would end. It is written while that work runs.
 
     Nothing outside the agent can delete a timer that its session has stored. Once such a timer has
     been cut short, the session's later processes therefore run without timers.
@@ -27,13 +28,16 @@ class WorkRecord:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._stored: Mapping[str, object] = {}
-        self.are_timers_off = False
-        self.is_open = False  # whether `store` writes
+        self._loaded: Mapping[str, object] = {}  # as the previous process has left it
+
+    @property
+    def are_timers_off(self) -> bool:
+        return bool(self._loaded.get("timers"))
 
     def load(self) -> list[str]:
         """Call it before a process starts. Return the notes for its model."""
         self._stored = self._channel.read_record(records.WORK)
-        self.are_timers_off = bool(self._stored.get("timers"))
+        self._loaded = self._stored
         notes = []
         if lost := self._stored.get("lost"):
             notes.append(LOST.format(work=lost))
@@ -41,13 +45,14 @@ class WorkRecord:
             notes.append(NO_TIMERS)
         return notes
 
-    def store(self, items: list[Item]) -> None:
+    def store(self, items: Sequence[Item]) -> None:
         record: records.Work = {}
         if lost := describe_lost(items):
             record["lost"] = lost
-        if self.are_timers_off or any(item.is_stored for item in items):
+        signs = [item.sign for item in items if isinstance(item, Reported)]
+        if self.are_timers_off or any(sign.is_stored for sign in signs):
             record["timers"] = True
-        if record == self._stored or not self.is_open:
+        if record == self._stored:
             return
         try:
             if record:

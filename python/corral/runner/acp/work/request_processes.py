@@ -5,14 +5,13 @@ ACP does not require an agent to end its commands at `session/cancel`, and Codex
 
 import contextlib
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Set
 
 from corral.core import logs
 from corral.core.failures.kinds import Leftover
+from corral.runner.acp.machine.snapshot import Scan
 from corral.runner.supervision import processes, termination
-from corral.runner.supervision.processes import Key, Process, list_ancestors
-
-Table = Mapping[int, Process]
+from corral.runner.supervision.process_table import Key, Process, Table, list_ancestors
 
 _log = logs.get("cowboy.runner")
 
@@ -32,14 +31,6 @@ class RequestProcesses:
         self._selected: set[Key] = set()
         self._earlier_leaders: set[Key] = set()  # when the request was stopped
         self._may_have_survivors = False
-
-    @property
-    def is_attached(self) -> bool:
-        return bool(self._own)
-
-    @property
-    def is_request_sent(self) -> bool:
-        return self._earlier is not None
 
     @property
     def has_ended_any(self) -> bool:
@@ -72,7 +63,7 @@ class RequestProcesses:
         if self._earlier is None:  # the answer to an async form continues its request
             self._earlier = {process.key for process in self._list_processes()}
 
-    def add_to_request(self, keys: set[Key]) -> None:
+    def add_to_request(self, keys: Set[Key]) -> None:
         """Count these earlier processes as the request's."""
         if self._earlier is not None:
             self._earlier -= keys
@@ -80,6 +71,13 @@ class RequestProcesses:
     def read_commands(self) -> Table:
         """Return the commands of all requests. Raises `OSError`."""
         return {process.pid: process for process in self._list_commands(self._read_table())}
+
+    def scan(self, has_died: Callable[[], bool]) -> Scan:
+        commands = None
+        with contextlib.suppress(OSError):
+            commands = self.read_commands()
+        # A death ends commands too, so it is checked afterwards.
+        return Scan(commands, self.agent_sessions, has_died())
 
     def has_commands(self) -> bool:
         with contextlib.suppress(OSError):

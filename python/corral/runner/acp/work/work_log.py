@@ -179,7 +179,7 @@ class WorkLog:
         self.has_progress = False  # a call has ended since the last prompt was sent
         self._secrets = secrets
         self.cwd = cwd
-        self._calls: deque[Call] = deque(maxlen=CALLS_KEPT_MAX)
+        self.calls: deque[Call] = deque(maxlen=CALLS_KEPT_MAX)
         self._open: dict[str, Call] = {}  # by id
         self._store: WorkStore | None = None
         self._turn = ""
@@ -207,7 +207,7 @@ class WorkLog:
             return Obstacle.COMMAND
         if self._has_other_work:
             return Obstacle.BACKGROUND_WORK
-        has_unknown_result = any(call.heading == STARTED for call in self._calls)
+        has_unknown_result = any(call.heading == STARTED for call in self.calls)
         if running or has_unknown_result or self._has_fresh_failure:
             return Obstacle.OPEN_CALL
         return None
@@ -258,7 +258,7 @@ class WorkLog:
         self._is_list_lost = False
         self._may_continue = False
         self.latest = ""
-        self._calls.clear()
+        self.calls.clear()
         self._open.clear()
         self._has_fresh_failure = False
 
@@ -313,11 +313,12 @@ class WorkLog:
         if self._is_urgent:
             self.commit()
 
-    def find_call(self, call_id: str) -> Call | None:
-        return next((call for call in reversed(self._calls) if call.id == call_id), None)
+    def summarise(self, update: Mapping[str, Any]) -> dict[str, str]:
+        return tool_calls.summarise(update, self.cwd, self._secrets)
 
-    def has_call(self, call: Call) -> bool:
-        return call in self._calls
+    def summarise_text(self, text: str) -> str:
+        """Return one short line without secrets."""
+        return self.summarise({"title": text}).get("title", "")
 
     def settle(self, call: Call, *, has_failed: bool = False) -> None:
         """Record the end of the work that has outlived a call."""
@@ -325,7 +326,7 @@ class WorkLog:
         is_reported = call not in self._open.values()
         if has_failed:
             call.state = FAILED
-            self._has_fresh_failure = self.has_call(call)
+            self._has_fresh_failure = call in self.calls
         elif is_reported and call.state == STARTED:
             call.state = FINISHED
         call.facts.pop("background", None)
@@ -395,12 +396,12 @@ class WorkLog:
 
     def _merge(self, key: str, fields: Mapping[str, Any], *, may_be_new: bool) -> Call:
         """Some models give every call the same id, so another subject can mean another call."""
-        facts = tool_calls.summarise(fields, self.cwd, self._secrets)
+        facts = self.summarise(fields)
         call = self._open.get(key)
         if call is None or (may_be_new and Call(facts).describe() != call.describe()):
             call = Call({}, id=key)
             self._open[key] = call
-            self._calls.append(call)
+            self.calls.append(call)
         if len(self._open) > CALLS_KEPT_MAX:
             oldest = next(iter(self._open))
             del self._open[oldest]
@@ -414,7 +415,7 @@ class WorkLog:
     def _format(self, headings: tuple[str, ...], calls_max: int) -> str:
         sentences = []
         for state in headings:
-            calls = [call for call in self._calls if call.heading == state]
+            calls = [call for call in self.calls if call.heading == state]
             if state == STARTED:  # calls that are only announced must not hide an approved one
                 calls.sort(key=lambda call: call.approved)
             newest_first = list(dict.fromkeys(call.describe() for call in reversed(calls)))

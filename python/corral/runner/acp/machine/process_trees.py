@@ -1,15 +1,14 @@
-"""Sort an agent's command processes into the items that they belong to. No I/O."""
+"""Sort an agent's command processes into the items that they belong to."""
 
 from collections.abc import Collection, Iterable
 
-from corral.runner.acp.work.items import Item
-from corral.runner.acp.work.request_processes import Table
-from corral.runner.supervision.processes import Process, list_ancestors
+from corral.runner.acp.machine.items import Command
+from corral.runner.supervision.process_table import Process, Table, list_ancestors
 
 Tree = list[Process]  # one command's processes, oldest first
 
 
-def assign_processes(items: Iterable[Item], commands: Table) -> list[Process]:
+def assign_processes(items: Iterable[Command], commands: Table) -> list[Process]:
     """Give each item its live processes, and return those that belong to none."""
     left = list(commands.values())
     for item in items:
@@ -19,7 +18,7 @@ def assign_processes(items: Iterable[Item], commands: Table) -> list[Process]:
     return left
 
 
-def belongs_to(item: Item, process: Process, commands: Table) -> bool:
+def belongs_to(item: Command, process: Process, commands: Table) -> bool:
     lineage = (process, *list_ancestors(process, commands))
     return any(one.key in item.processes or one.session in item.sessions for one in lineage)
 

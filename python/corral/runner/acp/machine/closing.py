@@ -1,0 +1,54 @@
+"""End the agent's process, and decide whether the channel must hear of that."""
+
+from corral.core.wire.work import WorkKind
+from corral.runner.acp.machine import commands, effects, events
+from corral.runner.acp.machine.events import Scope
+from corral.runner.acp.machine.state import CloseStep, Closing, State
+
+
+def begin_close(state: State, event: events.CloseRequested) -> None:
+    if state.closing is not None:
+        if event.is_expected:
+            _advance(state, CloseStep.STOPPING)
+        return
+    commands.scan(state)
+    reason = event.reason
+    has_exited = state.now.has_died
+    is_news = not (reason or event.is_expected)
+    if is_news and state.would_interrupt(has_exited=has_exited):
+        reason = "the agent exited" if has_exited else "the agent was shut down"
+    step = CloseStep.STOPPING if reason or event.is_expected else CloseStep.EXITING
+    state.closing = Closing(step, reason)
+    state.emit(effects.ClearTimer(effects.Timer.WAIT), effects.DropQuestion())
+    state.emit(effects.BeginClosing(has_turn=state.is_claimed))
+    state.released_s = None
+
+
+def cancel_request(state: State, _event: events.CloseStarted) -> None:
+    if not state.request.is_cancelled:
+        scope = Scope.REQUEST if state.request.is_running else Scope.OWN_TURN
+        state.emit(effects.Then(events.CancelRequested(scope)))
+
+
+def kill_work(state: State, event: events.PromptAbandoned) -> None:
+    """The agent would take the end of its work for a result, and report on it."""
+    is_stopping = state.closing is not None and state.closing.step is CloseStep.STOPPING
+    if is_stopping and state.inventory.items and not event.has_exited:
+        _advance(state, CloseStep.KILLING)
+        state.emit(effects.KillAllWork(has_goal=bool(state.inventory.list_items(WorkKind.GOAL))))
+
+
+def close_output(state: State, _event: events.ProcessesClosed) -> None:
+    _advance(state, CloseStep.CLOSED)
+    state.emit(effects.FlushMessage(), effects.Then(events.LastMessagePosted()))
+
+
+def post_last_endings(state: State, _event: events.LastMessagePosted) -> None:
+    if ended := state.inventory.endings.take():
+        state.emit(effects.PostEndings(ended))
+    state.emit(effects.UpdateReservation())
+
+
+def _advance(state: State, step: CloseStep) -> None:
+    closing = state.closing or Closing(step)
+    state.closing = closing._replace(step=max(closing.step, step))

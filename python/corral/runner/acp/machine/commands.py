@@ -1,0 +1,244 @@
+"""Match an agent's tool calls with its processes, and follow the commands that outlive a call."""
+
+import math
+
+from corral.core.wire.work import WorkKind
+from corral.runner.acp.machine import effects, events, process_trees, work
+from corral.runner.acp.machine.items import CallUpdate, Command, ListedCall, OpenCall, Source, Stop
+from corral.runner.acp.machine.process_trees import Tree
+from corral.runner.acp.machine.state import Answering, State
+from corral.runner.vendors.work_signs import Result, Started
+
+SETTLE_MS = 1000  # for the last processes of a reported call to exit
+DISMISSAL_MS = 10_000  # likewise, for those of a command that the agent has stopped
+UNNAMED_MIN_MS = 5000  # a shorter process that no call has named may be the agent's own
+SETTLE_SCAN_S = 0.05
+OPEN_CALLS_MAX = 1024
+COMMAND_LINES_MAX = 16  # of one call
+
+# ------------------------------------------------------------ processes
+
+
+def apply_scan(state: State, event: events.ProcessesScanned) -> None:
+    scan(state, event.grace_s, adopts=event.adopts)
+
+
+def scan(state: State, grace_s: float = math.inf, *, adopts: bool = False) -> None:
+    trees = assign_processes(state)
+    if adopts or not isinstance(state.agent, Answering):
+        adopt_trees(state, trees)
+    work.review(state, grace_s)
+
+
+def assign_processes(state: State) -> list[Tree]:
+    """Drop the commands that have exited, and return the processes that no item has."""
+    seen = state.now.scan
+    if seen is None or seen.commands is None:
+        return []
+    if state.closing is not None or seen.has_died:  # the items that are lost with it stay listed
+        return []
+    known = state.inventory.commands
+    left = process_trees.assign_processes(known, seen.commands)
+    for item in known:
+        if item.processes:
+            item.seen_ms = state.now.wall_ms
+        else:
+            _record_ending(state, item)
+            _drop_command(state, item)
+    return process_trees.group_trees(left, seen.agent_sessions)
+
+
+def adopt_trees(state: State, trees: list[Tree]) -> None:
+    """Make an item of each command. Open calls give theirs a name, oldest first."""
+    calls = state.inventory.running_calls
+    for call, tree in zip(calls, trees, strict=False):
+        call.item = _add_command(state, [tree], call.text)
+        _attribute(state, call.item, call)
+    for tree in trees[len(calls) :]:
+        item = _add_command(state, [tree], "")
+        item.is_awaited = not (item.is_helper or process_trees.is_daemon(tree))
+        item.counts_from_ms = state.now.wall_ms + UNNAMED_MIN_MS
+
+
+def name_command(_state: State, event: events.CommandNamed) -> None:
+    event.item.text = event.text
+
+
+def scan_settling(state: State, _event: events.SettleTimerFired) -> None:
+    scan(state)
+    inventory = state.inventory
+    now_ms = state.now.wall_ms
+    exits_by_ms = max(inventory.dismissed_ms + DISMISSAL_MS, inventory.kill_ended_ms + SETTLE_MS)
+    expects_exit = bool(inventory.items) and now_ms < exits_by_ms
+    if expects_exit or any(now_ms < item.settles_ms for item in inventory.commands):
+        scan_soon(state)
+
+
+def scan_soon(state: State) -> None:
+    state.emit(effects.SetTimer(effects.Timer.SETTLE, SETTLE_SCAN_S, events.SettleTimerFired()))
+
+
+def let_settle(state: State, item: Command) -> None:
+    item.settles_ms = state.now.wall_ms + SETTLE_MS
+    scan_soon(state)
+
+
+def distrust_exits(state: State) -> None:
+    """From now on, a process that exits may have been ended, so that proves nothing."""
+    state.inventory.awaited.clear()
+    for item in state.inventory.commands:
+        item.settles_ms = 0
+
+
+def _add_command(state: State, trees: list[Tree], text: str) -> Command:
+    members = [process for tree in trees for process in tree]
+    item = Command(kind=WorkKind.COMMAND, origin=work.find_origin(state), text=text)
+    item.processes = {process.key for process in members}
+    item.sessions = {process.session for process in members}
+    if state.now.scan is not None:
+        item.sessions -= state.now.scan.agent_sessions
+    if not text:
+        has_run_command = state.inventory.command_ms >= state.prompter.asked_ms
+        is_helper = state.traits.reports_all_calls and not has_run_command
+        item.source = Source.HELPER if is_helper else Source.SCAN
+        state.emit(effects.NameCommand(item, members[-1].pid))
+    return work.add_item(state, item)
+
+
+def _attribute(state: State, item: Command, call: OpenCall) -> None:
+    item.call = call
+    item.call_id = call.start.id
+    item.is_awaited = not call.start.is_subagents  # the subagent waits for it
+    is_open = call.start.id in state.inventory.open_calls and not call.detaches
+    item.wakes_agent = state.traits.starts_own_turns and (is_open or call.is_background)
+
+
+def _drop_command(state: State, item: Command) -> None:
+    work.end_item(state, item)
+    if item.listed_call is None:
+        return
+    if item.stop is Stop.DISMISSED:
+        state.emit(effects.SettleCall(item.listed_call, Result.STOPPED))
+    elif state.now.wall_ms < item.settles_ms:
+        state.emit(effects.SettleCall(item.listed_call, Result.FINISHED))
+
+
+def _record_ending(state: State, item: Command) -> None:
+    if not item.has_lasted:
+        return
+    inventory = state.inventory
+    is_killing = any(call.kills for call in inventory.running_calls)
+    has_killed = state.now.wall_ms < inventory.kill_ended_ms + SETTLE_MS
+    has_failed = item.exit_status in range(1, 128)  # higher ones stand for a signal
+    if (is_killing or has_killed) and not has_failed:
+        item.raise_stop(Stop.DISMISSED)
+    work.keep_ending(state, item)
+
+
+# ------------------------------------------------------------ tool calls
+
+
+def track_call(state: State, update: CallUpdate) -> None:
+    """Open a call, or add to what is known of it."""
+    calls = state.inventory.open_calls
+    has_room = update.id in calls or len(calls) < OPEN_CALLS_MAX
+    if update.is_start and has_room:
+        prompt = state.prompter if isinstance(state.agent, Answering) else None
+        calls[update.id] = OpenCall(update, prompt)
+    call = calls.get(update.id)
+    if call is None:
+        return
+    call.facts |= update.facts
+    if not call.runs_command:
+        return
+    if update.command and update.command not in call.command_lines:
+        call.command_lines = [*call.command_lines[1 - COMMAND_LINES_MAX :], update.command]
+    state.inventory.command_ms = state.now.wall_ms
+    state.emit(effects.NoteCommand(update.command))
+    if update.is_start:
+        _disown_recent(state)
+
+
+def follow_call(state: State, update: CallUpdate, *, is_listed: bool) -> None:
+    """Apply an update to the item of its call, which may be an earlier prompt's."""
+    for item in state.inventory.unreported:
+        if not isinstance(item, Command) or item.call_id != update.id:
+            continue
+        if update.is_start:  # some models give all calls one id
+            item.call_id = ""
+        elif update.is_end and not item.is_detached:
+            _end_call_of(state, item, update)
+    if update.is_end and update.id in state.inventory.open_calls:
+        listed = state.now.find_listed_call(update.id) if is_listed else None
+        _close_call(state, state.inventory.open_calls.pop(update.id), listed)
+
+
+def await_command(state: State, sign: Started) -> None:
+    """The agent has moved a call's command to the background, and will report its end."""
+    inventory = state.inventory
+    if call := inventory.open_calls.get(sign.call_id):
+        call.background_key = sign.key
+    listed = state.now.find_listed_call(sign.call_id)
+    for item in inventory.commands:
+        if item.call_id and item.call_id == sign.call_id:
+            item.wakes_agent = True
+        if listed is not None and item.listed_call is listed:
+            item.settles_ms = 0
+    if listed is not None:
+        state.emit(effects.MarkOutlived(listed))
+        await_result(state, sign.key, listed)
+
+
+def await_result(state: State, key: str, call: ListedCall) -> None:
+    if len(state.inventory.awaited) < work.ITEMS_MAX:
+        state.inventory.awaited[key] = call
+
+
+def _end_call_of(state: State, item: Command, update: CallUpdate) -> None:
+    item.exit_status = update.exit_status
+    if item in state.inventory.items:
+        _record_ending(state, item)
+        item.is_awaited = False  # what is left of it is a tool's daemon
+
+
+def _close_call(state: State, call: OpenCall, listed: ListedCall | None) -> None:
+    if call.kills:
+        state.inventory.kill_ended_ms = state.now.wall_ms
+        scan_soon(state)
+    has_other_work = call.prompt is None or bool(state.inventory.items)
+    if call.runs_command:
+        _find_survivors(state, call, listed)
+    elif has_other_work and isinstance(state.agent, Answering):
+        scan(state)  # work that has ended must not keep a kill from being retried
+
+
+def _find_survivors(state: State, call: OpenCall, listed: ListedCall | None) -> None:
+    """Make an item of the processes that outlive a call's report."""
+    trees = assign_processes(state)
+    if state.inventory.running_calls and state.now.scan is not None:  # some may be those calls'
+        sessions = state.now.scan.agent_sessions
+        orphans = [tree for tree in trees if process_trees.is_orphan(tree, sessions)]
+        trees = trees[:1] if call.background_key else orphans
+    if trees:
+        item = _add_command(state, trees, call.text)
+        item.listed_call = listed
+        _attribute(state, item, call)
+        if not (call.detaches or call.is_background):
+            item.counts_from_ms = state.now.wall_ms + SETTLE_MS
+            if all(map(process_trees.is_daemon, trees)):
+                item.is_awaited = False
+        if listed is not None and not call.background_key:
+            state.emit(effects.MarkOutlived(listed))
+            let_settle(state, item)
+    work.review(state)
+
+
+def _disown_recent(state: State) -> None:
+    """A call's process can be seen before the call, and is then taken for something else."""
+    now_ms = state.now.wall_ms
+    for item in state.inventory.commands:
+        is_new = item.source is not Source.CALL and now_ms < item.started_ms + SETTLE_MS
+        has_shell = any(pid in item.sessions for pid, _ in item.processes)
+        is_settling = not item.is_detached and now_ms < item.settles_ms
+        if is_new or (has_shell and is_settling):
+            _drop_command(state, item)

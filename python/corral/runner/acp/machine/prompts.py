@@ -1,0 +1,193 @@
+"""Take a request from its acceptance to the end of its prompt."""
+
+from corral.core.failures.kinds import Kind, is_model_error
+from corral.core.wire.work import WorkKind
+from corral.runner.acp.machine import commands, effects, events, signs, work
+from corral.runner.acp.machine.items import Origin
+from corral.runner.acp.machine.state import (
+    Answering,
+    Cancelled,
+    Confirming,
+    Dead,
+    Ended,
+    OpenPhase,
+    OwnCycle,
+    Preparing,
+    Progress,
+    Request,
+    Running,
+    State,
+)
+from corral.runner.replies.outcome import AgentError
+
+CORRECTION_LOST = "The work was interrupted, so your correction may not have reached the agent."
+GOAL_REFUSED = "The goal ends here, because this agent's source has no `late_output`."
+
+
+def learn_traits(state: State, event: events.AgentStarted) -> None:
+    state.traits = event.traits
+
+
+def start_watch(state: State, event: events.WatchStarted) -> None:
+    state.traits = event.traits
+    state.is_watched = True
+    state.starter = Origin(event.sender)
+
+
+def accept_request(state: State, event: events.RequestAccepted) -> None:
+    origin = state.request.origin if event.continues_previous else None
+    state.request = Request(Preparing(), event.sender, event.chat, origin)
+
+
+def begin_confirmation(state: State, _event: events.ConfirmationAsked) -> None:
+    if isinstance(state.request.phase, Preparing):
+        state.request.phase = Confirming(state.request.follow_up)
+
+
+def end_confirmation(state: State, _event: events.ConfirmationEnded) -> None:
+    if isinstance(state.request.phase, Confirming):
+        state.request.phase = Preparing(state.request.follow_up)
+
+
+def begin_prompt(state: State, event: events.PromptReady) -> None:
+    inventory = state.inventory
+    request = event.request
+    has_older_work = state.has_background_work
+    if inventory.items or event.has_other_processes:
+        commands.scan(state, 0.0, adopts=True)
+    inventory.items = inventory.lasting
+    state.prompter = Origin(request.sender, state.now.wall_ms, request.origin.task, request)
+    state.request.origin = state.prompter
+    if not has_older_work:
+        state.starter = state.prompter
+    state.agent = Answering(signs.expect_turn(state))
+    state.trigger = None
+    state.guard = None
+    state.posted_failure = None
+    if not event.is_command:
+        state.failed = None
+    work.publish(state)
+    signs.apply_signs(state, event.signs)
+
+
+def mark_sent(state: State, _event: events.PromptSent) -> None:
+    if isinstance(state.request.phase, OpenPhase):
+        state.request.phase = Running(state.request.follow_up)
+    if isinstance(state.agent, Answering) and state.has_late_output:
+        state.agent.own_cycle = OwnCycle.POSSIBLE
+
+
+def mark_steered(state: State, _event: events.PromptSteered) -> None:
+    state.request.is_steered = True
+
+
+def mark_denied(state: State, _event: events.CallDenied) -> None:
+    state.request.denied = True
+
+
+def queue_follow_up(state: State, event: events.FollowUpQueued) -> None:
+    request = state.request
+    if isinstance(request.phase, OpenPhase):
+        request.phase = request.phase._replace(follow_up=event.request)
+    if event.chat is not None:
+        request.chat = event.chat
+
+
+def take_follow_up(state: State, _event: events.FollowUpTaken) -> None:
+    request = state.request
+    if isinstance(request.phase, OpenPhase):
+        request.phase = request.phase._replace(follow_up=None)
+    if request.is_running and isinstance(state.agent, Answering):
+        request.denied = False
+        state.agent.progress = signs.expect_turn(state)
+
+
+def note_response(state: State, event: events.AgentResponded) -> None:
+    if state.request.is_steered and event.stop_reason == "cancelled":
+        state.emit(effects.NoteInReply(CORRECTION_LOST))
+    state.request.is_steered = False
+
+
+def refuse_goal(state: State, _event: events.PromptAnswered) -> None:
+    """Without late output, nobody would see a goal's turns."""
+    if state.has_late_output or not state.traits.pursues_goals_alone:
+        return
+    state.emit(effects.ClearGoal(cancels_turn=True))
+    if WorkKind.GOAL in state.inventory.reported_kinds:
+        state.emit(effects.NoteInReply(GOAL_REFUSED))
+
+
+def end_prompt(state: State, event: events.PromptEnded) -> None:
+    request = state.request
+    result = event.result
+    was_running = request.is_running
+    # An agent may also report `cancelled` when it stops at a denial, which is a regular end.
+    was_aborted = request.is_cancelled or (result == "cancelled" and not request.denied)
+    request.phase = Cancelled(result) if request.is_cancelled else Ended(result)
+    if was_running and state.closing is None and isinstance(state.agent, Answering):
+        _end_answer(state, state.agent.progress)
+    state.emit(effects.EndList(is_finished=request.has_stop_reason and not was_aborted))
+    if isinstance(result, AgentError):
+        state.failure_count += 1
+        state.failed = state.prompter
+        state.held_notice = None  # the request's own notice says enough
+    elif was_running:
+        state.failure_count = 0
+    work.mark_working(state)
+    _settle_open_requests(state, has_async_forms=event.has_async_forms)
+
+
+def _end_answer(state: State, progress: Progress) -> None:
+    """Commands that still run are background work now, even if their calls are open."""
+    inventory = state.inventory
+    state.emit(effects.PassOnOpenCalls())
+    commands.adopt_trees(state, commands.assign_processes(state))
+    inventory.open_calls.clear()
+    inventory.turn_number += 1
+    signs.await_goal_turn(state)
+    if state.now.has_died:
+        state.agent = Dead()
+    else:
+        signs.leave_prompt(state, progress)
+    work.review(state, 0.0)
+    state.emit(effects.UpdateReservation())
+    # Older work stays its starter's, unless this prompt has left work of its own.
+    if any(item.origin is state.prompter for item in inventory.items):
+        state.starter = state.prompter
+
+
+def _settle_open_requests(state: State, *, has_async_forms: bool) -> None:
+    """Cancel an ended prompt's requests, except async forms and those of background work."""
+    request = state.request
+    question = state.now.question
+    if request.is_cancelled or not request.has_stop_reason:
+        state.emit(effects.CancelRequests())
+    elif request.result == "end_turn" and has_async_forms:
+        state.emit(effects.CancelRequests(keeps_async=True))
+        if state.has_late_output and question is not None and question.is_async:
+            state.emit(effects.SplitReply(is_own_turns=False))
+    elif not state.has_late_output:
+        state.emit(effects.CancelRequests())
+    elif question is None:
+        return  # any open request is asked late, once the turn has ended
+    elif question.outlives_prompt:
+        state.emit(effects.DetachQuestion(), effects.PostReplyLate())
+    else:
+        state.emit(effects.CancelRequests())
+
+
+def settle_error(state: State, _event: events.ErrorReturned) -> None:
+    """After an error, the agent keeps running only for the sake of its work.
+
+    A second failure in a row ends it, if a new process or login could be the cure.
+    """
+    commands.scan(state, adopts=True)
+    error = state.request.result
+    kind = error.failure.kind if isinstance(error, AgentError) else Kind.UNKNOWN
+    may_need_restart = kind == Kind.LOGIN or not is_model_error(kind)
+    has_work = bool(state.inventory.lasting)
+    if has_work and (state.failure_count == 1 or not may_need_restart):
+        return
+    # A turn of its own may have begun. If that has done nothing, it needs no notice.
+    loses_work = has_work or state.inventory.has_own_calls
+    state.emit(effects.Then(events.CloseRequested(is_expected=not loses_work)))

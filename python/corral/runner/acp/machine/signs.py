@@ -1,0 +1,177 @@
+"""Apply what only the vendor knows: subagents, timers, goals, and the start and end of turns."""
+
+from collections.abc import Sequence
+
+from corral.core.wire.work import WorkKind
+from corral.runner.acp.machine import commands, effects, work
+from corral.runner.acp.machine.items import Command, Item, ListedCall, Reported, Stop
+from corral.runner.acp.machine.state import (
+    Answering,
+    Idle,
+    OwnTurn,
+    Progress,
+    Reporting,
+    State,
+    Trailing,
+)
+from corral.runner.vendors.work_signs import GOAL_KEY, Ended, Result, Sign, Started, Turn
+
+GOAL_PAUSE_MS = 5000  # between two turns for a goal
+TIMER_DELAY_MS = 120_000  # a timer can fire this long after its time
+UNKNOWN_TIMER_MS = 600_000  # a timer whose start was not seen counts this long after it has fired
+_UNKNOWN_TIMER = Started(WorkKind.TIMER, "unknown timer", is_stored=True)
+_UNKNOWN_GOAL = Started(WorkKind.GOAL, GOAL_KEY)
+
+
+def apply_signs(state: State, signs: Sequence[Sign]) -> None:
+    if not signs or state.closing is not None:
+        return
+    for sign in signs:
+        match sign:
+            case Started(kind=WorkKind.COMMAND):
+                commands.await_command(state, sign)
+            case Started():
+                _add_reported(state, sign)
+            case Ended():
+                _end_reported(state, sign)
+            case Turn.STARTED if not state.is_turn_open:
+                _begin_turn(state)
+            case Turn.ENDED:
+                _end_turn(state)
+            case Turn.WAS_TIMED if not isinstance(state.agent, Answering | Reporting):
+                _note_timer(state)
+    work.review(state)
+
+
+# ------------------------------------------------------------ work
+
+
+def _find_or_add(state: State, sign: Started) -> Reported:
+    if item := state.inventory.find_reported(sign.key):
+        return item
+    return work.add_item(state, Reported(kind=sign.kind, origin=work.find_origin(state), sign=sign))
+
+
+def _add_reported(state: State, sign: Started) -> None:
+    item = _find_or_add(state, sign)
+    item.sign = sign
+    item.text = sign.text or item.text
+    item.expires_ms = item.due_ms + TIMER_DELAY_MS if item.due_ms else 0
+    listed = state.now.find_listed_call(sign.call_id)
+    if listed is not None and item.listed_call not in state.now.listed_calls:
+        item.listed_call = listed
+        state.emit(effects.MarkOutlived(listed))
+    state.inventory.reported_kinds.add(sign.kind)
+    if sign.kind is WorkKind.SUBAGENT:
+        item.is_awaited = True
+        item.wakes_agent = state.traits.starts_own_turns
+    if sign.kind is WorkKind.GOAL:
+        item.origin = state.prompter
+
+
+def _end_reported(state: State, sign: Ended) -> None:
+    inventory = state.inventory
+    listed = inventory.awaited.pop(sign.key, None)
+    if item := inventory.find_reported(sign.key):
+        work.end_item(state, item)
+        listed = item.listed_call
+        if sign.result is Result.FINISHED and not state.is_model_busy:  # a failure has a notice
+            work.keep_ending(state, item)
+    trees = commands.assign_processes(state)
+    if not inventory.running_calls:  # a subagent may have left commands
+        commands.adopt_trees(state, trees)
+    if sign.result is Result.STOPPED:  # its processes exit a moment later
+        inventory.dismissed_ms = state.now.wall_ms
+        commands.scan_soon(state)
+    if listed is not None:
+        _settle_call(state, sign, listed)
+
+
+def _settle_call(state: State, sign: Ended, listed: ListedCall) -> None:
+    survivor = next((item for item in state.inventory.items if item.listed_call is listed), None)
+    if sign.result is Result.UNKNOWN:  # the agent may yet say that it has stopped it
+        commands.await_result(state, sign.key, listed)
+    elif survivor is None:
+        state.emit(effects.SettleCall(listed, sign.result))
+    elif sign.result is Result.STOPPED:
+        survivor.raise_stop(Stop.DISMISSED)
+    elif sign.result is Result.FINISHED and isinstance(survivor, Command):
+        commands.let_settle(state, survivor)
+        survivor.wakes_agent = False
+        survivor.is_awaited = survivor.is_awaited and survivor.is_detached
+        survivor.counts_from_ms = survivor.settles_ms
+
+
+def _note_timer(state: State) -> None:
+    """A timer has fired. One that came with a restored session shows only now."""
+    inventory = state.inventory
+    now_ms = state.now.wall_ms
+    timers = [item for item in inventory.reported if item.kind is WorkKind.TIMER]
+    if due := [timer for timer in timers if 0 < timer.due_ms <= now_ms]:
+        inventory.items.remove(min(due, key=lambda timer: timer.due_ms))
+    elif WorkKind.TIMER not in inventory.reported_kinds:
+        _find_or_add(state, _UNKNOWN_TIMER).expires_ms = now_ms + UNKNOWN_TIMER_MS
+
+
+# ------------------------------------------------------------ turns
+
+
+def expect_turn(state: State) -> Progress:
+    """Return the progress of a prompt that is sent now. An open turn takes it up."""
+    return Progress.OPEN if state.is_turn_open else Progress.EXPECTED
+
+
+def leave_prompt(state: State, progress: Progress) -> None:
+    """Enter the phase that follows the response to a prompt."""
+    if progress is Progress.OVERTAKEN:
+        _begin_own_turn(state)
+    elif progress is Progress.OPEN:
+        state.agent = Trailing()
+    else:
+        state.agent = Idle()
+
+
+def await_goal_turn(state: State) -> None:
+    goal = state.inventory.find_reported(GOAL_KEY)
+    if goal is None:
+        return
+    if state.traits.pursues_goals_alone:
+        goal.expires_ms = state.now.wall_ms + GOAL_PAUSE_MS
+    else:
+        state.inventory.items.remove(goal)
+
+
+def _begin_turn(state: State) -> None:
+    # Any turn gets a subagent's result.
+    state.inventory.endings.take(lambda item: item.kind is WorkKind.SUBAGENT)
+    agent = state.agent
+    if isinstance(agent, Idle):
+        _begin_own_turn(state)
+    elif isinstance(agent, Answering | Reporting):
+        has_answered = agent.progress is Progress.ENDED
+        agent.progress = Progress.OVERTAKEN if has_answered else Progress.OPEN
+
+
+def _begin_own_turn(state: State) -> None:
+    state.agent = OwnTurn()
+    state.unreported_turns += 1
+    if state.traits.pursues_goals_alone:
+        _find_or_add(state, _UNKNOWN_GOAL).expires_ms = 0
+    else:
+        work.add_item(state, Item(kind=WorkKind.TURN, origin=state.own_origin))
+
+
+def _end_turn(state: State) -> None:
+    if isinstance(state.agent, Answering | Reporting):
+        state.agent.progress = Progress.ENDED
+        return
+    if isinstance(state.agent, Trailing | OwnTurn):
+        state.agent = Idle()
+    inventory = state.inventory
+    if inventory.list_items(WorkKind.TURN):
+        inventory.owes_report = False
+    inventory.items = inventory.lasting
+    if inventory.running_calls:
+        commands.adopt_trees(state, commands.assign_processes(state))
+    inventory.turn_number += 1
+    await_goal_turn(state)

@@ -1,0 +1,124 @@
+"""Decide whom an agent's message concerns: the reply, late output, or nobody."""
+
+from collections.abc import Sequence
+
+from corral.core.wire.work import WorkKind
+from corral.runner.acp.machine import commands, effects, events, own_turns, work
+from corral.runner.acp.machine.signs import apply_signs
+from corral.runner.acp.machine.state import Answering, CloseStep, CommandsOnly, OwnCycle, State
+from corral.runner.replies.markdown import format_duration
+from corral.runner.vendors.work_signs import Sign, Started, Turn, TurnFailed
+
+
+def route_update(state: State, event: events.UpdateArrived) -> None:
+    if state.request.is_running:
+        _add_to_prompt(state, event)
+    elif event.kind == "tool_call" and state.forbids_tools:
+        state.emit(effects.InterruptTurn())
+    elif event.kind == "agent_message_chunk" and state.forbids_turn:
+        pass  # its comment on the stop was faster than the cancel
+    elif _listens_between_prompts(state):
+        if event.kind == "notice" and state.has_background_work:
+            state.emit(effects.AddNotice(event.update))
+        state.emit(effects.ListUpdate(event.update, is_listed=False))
+        state.emit(effects.Then(events.UpdateListed(event, is_listed=False)))
+    elif event.kind.endswith(("_chunk", "tool_call")):
+        state.emit(effects.CountReplay())
+
+
+def _listens_between_prompts(state: State) -> bool:
+    if not state.is_watched or isinstance(state.agent, CommandsOnly):
+        return False
+    # Such an agent confirms that its goal is cleared as if in a turn.
+    return state.traits.pursues_goals_alone or not state.now.is_clearing_goal
+
+
+def _add_to_prompt(state: State, event: events.UpdateArrived) -> None:
+    agent = state.agent
+    # Split only once more text follows: that cycle may have answered the prompt too.
+    goes_on = event.kind in ("agent_message_chunk", "tool_call")
+    if goes_on and isinstance(agent, Answering) and agent.own_cycle is OwnCycle.ENDED:
+        agent.own_cycle = OwnCycle.POSSIBLE
+        state.emit(effects.SplitReply(is_own_turns=True))
+    if event.is_delegation:
+        state.request.has_delegated = True
+    # Agents report a call that they abort as failed or completed, and a lost one as failed.
+    is_listed = not (state.is_interrupted or state.now.has_died)
+    state.emit(effects.AddToReply(event.update), effects.ListUpdate(event.update, is_listed))
+    if event.call is not None or event.signs:
+        state.emit(effects.Then(events.UpdateListed(event, is_listed)))
+
+
+def apply_update(state: State, event: events.UpdateListed) -> None:
+    arrived = event.arrived
+    if arrived.call is not None:
+        commands.track_call(state, arrived.call)
+    apply_signs(state, arrived.signs)
+    if arrived.call is not None:
+        commands.follow_call(state, arrived.call, is_listed=event.is_listed)
+    if event.is_listed:
+        state.emit(effects.StoreList())
+    is_output = state.is_between_prompts and arrived.is_output
+    is_muted = state.closing is not None and state.closing.step is CloseStep.KILLING
+    if is_output and not is_muted:
+        state.emit(effects.AddToMessage(arrived.update))
+    if is_output or arrived.signs:
+        _react(state, arrived.signs)
+
+
+def route_signs(state: State, event: events.SignsArrived) -> None:
+    if _listens_between_prompts(state):
+        apply_signs(state, event.signs)
+        _react(state, event.signs)
+
+
+def apply_usage(state: State, event: events.UsageArrived) -> None:
+    """Use a `usage_update` to tell the end of the agent's own work from the prompt's."""
+    apply_signs(state, event.signs)
+    agent = state.agent
+    if event.ends_own_cycle and not state.request.is_running:
+        state.guard = None
+        state.emit(effects.EndMessage(), effects.Then(events.ActivitySeen()))
+    elif not isinstance(agent, Answering):
+        return
+    elif event.ends_own_cycle:
+        if agent.own_cycle is OwnCycle.POSSIBLE:
+            agent.own_cycle = OwnCycle.ENDED
+    elif event.ends_answer:
+        agent.own_cycle = OwnCycle.IMPOSSIBLE
+
+
+def _react(state: State, signs: Sequence[Sign]) -> None:
+    """Act on signs that the inventory has, and tell the chat what they mean for it."""
+    is_own_turn = Turn.STARTED in signs and not state.request.is_running
+    if is_own_turn and state.forbids_turn:
+        state.emit(effects.InterruptTurn())
+    for sign in signs:
+        match sign:
+            case Started(kind=WorkKind.TIMER):
+                _check_timer(state, sign)
+            case TurnFailed():
+                own_turns.report_failure(state, sign)
+            case Turn.STARTED if state.is_between_prompts:
+                state.request.is_end_reported = True
+                own_turns.report_silent_turns(state)
+            case Turn.ENDED if state.is_between_prompts:
+                state.request.is_end_reported = True
+                if state.traits.starts_own_turns:
+                    state.emit(effects.EndMessage())
+    if not state.is_between_prompts:
+        return
+    if Turn.ENDED in signs:
+        state.emit(effects.CheckReviews())
+    state.emit(effects.UpdateReservation(), effects.Then(events.ActivitySeen()))
+
+
+def _check_timer(state: State, timer: Started) -> None:
+    limit_s = state.settings.background_timeout_s
+    left_s = limit_s if state.request.is_running else limit_s - state.idle_s
+    if not state.traits.has_timers:
+        work.remove_items(state, state.inventory.list_items(WorkKind.TIMER))
+        state.emit(effects.RefuseTimer("timers are off in this conversation"))
+    elif timer.due_ms > state.now.wall_ms + left_s * 1000:
+        because = f"background work ends {format_duration(limit_s)} after the last request"
+        state.emit(effects.RefuseTimer(because))

@@ -1,0 +1,118 @@
+"""Wait between turns: for an answer, for background work, or until the idle timeout."""
+
+from corral.core.wire.decisions import EXPIRED
+from corral.runner.acp.machine import effects, events, own_turns, stops, work
+from corral.runner.acp.machine.state import Reporting, State, Uncollected
+from corral.runner.replies.markdown import format_duration
+
+BACKGROUND_SCAN_S = 2.0
+FIRST_SCAN_S = 0.05
+EXITED = "the agent stopped"
+
+
+def must_wait(state: State) -> bool:
+    """Whether a new request must wait for the turn that runs."""
+    return isinstance(state.agent, Reporting) and state.now.question is None
+
+
+def has_results_to_lose(state: State) -> bool:
+    """Whether the process must stay, although a new one would have newer settings."""
+    return state.has_open_work or isinstance(state.request.phase, Uncollected)
+
+
+def claim(state: State, _event: events.Claimed) -> None:
+    state.released_s = None
+    state.emit(effects.ClearTimer(effects.Timer.WAIT))
+
+
+def end_turn(state: State, _event: events.TurnEnded) -> None:
+    state.turn_ended_s = state.now.mono_s
+    if state.held_notice is not None:
+        state.emit(effects.PostNotice(state.held_notice))
+        state.held_notice = None
+
+
+def release(state: State, event: events.Released) -> None:
+    if state.closing is not None:
+        return
+    if not event.has_process:
+        state.emit(effects.Then(events.CloseRequested()))
+        return
+    state.released_s = state.now.mono_s
+    state.emit(effects.Then(events.WaitResumed()))
+
+
+def note_activity(state: State, _event: events.ActivitySeen | events.PermissionAsked) -> None:
+    state.emit(effects.AnnounceActivity())
+    if state.is_claimed:
+        work.mark_working(state)
+    else:
+        _ask_and_wait(state)
+
+
+def _ask_and_wait(state: State) -> None:
+    """Ask a question that no turn will ask, and then set the timer."""
+    if state.now.question is None and state.has_late_output:
+        state.emit(effects.AskLate())
+    state.emit(effects.Then(events.QuestionsAsked()))
+
+
+def set_timer(state: State, _event: events.QuestionsAsked) -> None:
+    if state.is_claimed:
+        return
+    work.mark_working(state)
+    if state.has_background_work:
+        state.emit(effects.WatchDisk())
+    if question := state.now.question:
+        state.emit(effects.RecordQuestion())
+        _wait(state, question.expires_at_s - state.now.mono_s, events.QuestionTimerFired())
+    elif state.has_background_work:
+        # Scan often at first. An agent's own helper may outlive a turn by a moment, and until its
+        # end is seen, other people's edits count as this conversation's.
+        interval_s = min(max(state.idle_s, FIRST_SCAN_S), BACKGROUND_SCAN_S)
+        left_s = state.settings.background_timeout_s - state.idle_s
+        _wait(state, min(left_s, interval_s), events.PollTimerFired())
+    else:
+        if state.has_late_output:
+            state.emit(effects.PostPushes())
+        _wait(state, state.settings.idle_timeout_s, events.IdleTimerFired())
+
+
+def _wait(state: State, delay_s: float, event: events.Event) -> None:
+    state.emit(effects.SetTimer(effects.Timer.WAIT, delay_s, event))
+
+
+def expire_question(state: State, _event: events.QuestionTimerFired) -> None:
+    state.emit(effects.CloseQuestion(EXPIRED), effects.Then(events.QuestionCancelled()))
+
+
+def poll_work(state: State, _event: events.PollTimerFired) -> None:
+    limit_s = state.settings.background_timeout_s
+    own_turns.review_work(state)
+    if state.now.has_died:
+        state.emit(effects.Then(events.CloseRequested()))
+    elif state.has_background_work and state.idle_s >= limit_s:
+        reason = f"its limit is {format_duration(limit_s)}; see background_timeout_s"
+        state.emit(effects.Then(events.CloseRequested(reason)))
+    else:
+        own_turns.check_endings(state)
+        state.emit(effects.Then(events.WaitResumed()))
+
+
+def wait_again(state: State, _event: events.WaitResumed) -> None:
+    _ask_and_wait(state)
+    stops.end_deferred(state)
+
+
+def expire_idle(state: State, _event: events.IdleTimerFired) -> None:
+    """End an idle agent, unless it has started a command without saying so."""
+    own_turns.review_work(state)
+    if state.has_background_work:
+        _ask_and_wait(state)
+    else:
+        state.emit(effects.Then(events.CloseRequested()))
+
+
+def note_exit(state: State, _event: events.AgentExited) -> None:
+    if not state.is_claimed:  # otherwise the turn reports it
+        state.emit(effects.CloseQuestion(EXITED), effects.Then(events.CloseRequested()))

@@ -1,0 +1,58 @@
+"""Add the line about pushes to the messages that no running turn sends."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from corral.runner.acp.work.work_log import WorkStore
+from corral.runner.protocol.messages import Late, RunOutcome, RunResult, RunState
+from corral.runner.protocol.names import session_id
+from corral.runner.storage.directories import Channel
+from corral.runner.tasks import report_errors
+
+if TYPE_CHECKING:
+    from corral.runner.forge.push_reports import PushReports
+
+
+class PushLines:
+    """The pushes in one source's late output, and in the turns that a dead runner has left."""
+
+    def __init__(
+        self,
+        agent: str,
+        source: str,
+        pushes: "PushReports | None",
+        work: WorkStore,
+        find_channel: Callable[[str], Channel],
+    ) -> None:
+        self._agent = agent
+        self._source = source
+        self._pushes = pushes
+        self._work = work
+        self._find_channel = find_channel
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def send_lost_state(self, state: RunState, send: Callable[[RunState], None]) -> None:
+        """Send the state of a dead runner's turn, with what it has pushed."""
+
+        async def complete() -> None:
+            lost = RunResult(RunOutcome.KILLED, b"", "", went=True, failure=state.failure)
+            lost = await self._add_line(session, state.turn, replace(lost, work=state.work))
+            send(replace(state, failure=lost.failure))
+
+        if session := self._work.read_session(state.turn):
+            task = report_errors(asyncio.create_task(complete()))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        else:
+            send(state)
+
+    async def complete_late(self, event: Late) -> Late:
+        session = session_id(self._agent, self._source, event.channel or b"")
+        return replace(event, result=await self._add_line(session, event.turn, event.result))
+
+    async def _add_line(self, session: str, turn: str, result: RunResult) -> RunResult:
+        if self._pushes is None:
+            return result
+        return await self._pushes.add_line(self._find_channel(session), turn, result)
