@@ -229,7 +229,7 @@ async def test_an_answer_selects_only_the_option_that_it_names(names, answer, ch
 
 @pytest.mark.parametrize("attachments_max_bytes", [0, 1000])
 def test_endless_text_keeps_its_end_within_the_limits(monkeypatch, attachments_max_bytes):
-    monkeypatch.setattr("corral.runner.acp.output.transcript.TEXT_MAX_BYTES", 500)
+    monkeypatch.setattr("corral.runner.acp.output.text_buffer.TEXT_MAX_BYTES", 500)
     transcript = Transcript(OutputRules(False, 100, attachments_max_bytes))
     for number in range(1000):
         transcript.update(chunk(f"größer {number}\n"))

@@ -94,7 +94,6 @@ class ScriptRun:
         record = {"names": names}
         if workplace.channel.read_record(records.WITHHELD) != record:
             sentence = _WITHHELD.format(names=", ".join(f"`{name}`" for name in names))
-            transcript.note(sentence)
-            transcript.endnotes.append(f"({sentence})")
+            transcript.add_endnote(sentence)
             with contextlib.suppress(OSError):
                 workplace.channel.write_record(records.WITHHELD, record, flush=False)

@@ -227,8 +227,7 @@ class Workplace:
             self._load_manifest(transcript)
         description = self.channel.read_record(records.CLONE_DESCRIPTION).get(self.location.project)
         if description and self._described_in is not transcript:
-            transcript.add_remark(f"({description})")
-            transcript.endnotes.append(f"({description})")
+            transcript.add_endnote(str(description), is_news=False)
             self._described_in = transcript
         if note:
             transcript.note(note)
@@ -266,8 +265,7 @@ class Workplace:
             return
         has_work = request.order.text or request.files
         if has_work and (news := await self._merges.begin_request(request, is_warm=is_warm)):
-            transcript.note(news)
-            transcript.endnotes.append(f"({news})")
+            transcript.add_endnote(news)
         branch = self._merges.read_branch()
         self.location = self.location._replace(branch=branch)
         self._holding = self._holding._replace(branch=branch)

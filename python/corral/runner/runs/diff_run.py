@@ -142,7 +142,9 @@ class DiffRun(TaskRun):
         if other_work:
             self._reply.add_paragraph(other_work)
         if changes and workplace.workspace is not None:
-            patch = Patch(tree, workplace.workspace, self._secrets, self._reply.file_max_bytes)
+            patch = Patch(
+                tree, workplace.workspace, self._secrets, self._reply.attachments.file_max_bytes
+            )
             await self._describe_patch(patch, tree, commits, changes)
             return True
         self._add_list("Commits", commits, COMMITS_SHOWN_MAX, self._quote)
@@ -161,7 +163,7 @@ class DiffRun(TaskRun):
         if body := await patch.build(changes):
             self._patches += 1
             name = "changes.patch" if self._patches == 1 else f"changes-{self._patches}.patch"
-            self._reply.add_attachment(Attachment("base64", body, name, "text/x-diff"))
+            self._reply.attachments.attach(Attachment("base64", body, name, "text/x-diff"))
             if tree.subfolder:
                 self._reply.add_paragraph(f"Apply `{name}` in {self._quote(tree.subfolder)}.")
         parts = sorted(patch.parts.values(), key=lambda part: (-part.size_bytes, part.change.path))
