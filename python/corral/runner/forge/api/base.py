@@ -2,50 +2,14 @@
 
 from abc import ABC, abstractmethod
 from http import HTTPStatus
-from typing import Any, ClassVar, Literal, NamedTuple
+from typing import Any, ClassVar
 from urllib.parse import quote
 
 import aiohttp
 
 from corral.runner.forge.api.client import Client, ForgeError
+from corral.runner.forge.facts import Check, Comment, Issue, Pull
 from corral.runner.forge.routes import ForgeRoute
-
-
-class Pull(NamedTuple):
-    """A pull request. Once it is closed or merged, `head` stays the last commit that it had."""
-
-    number: int
-    url: str
-    state: Literal["open", "closed", "merged"]
-    head: str
-    base: str = ""
-    is_draft: bool = False
-
-
-class Check(NamedTuple):
-    """The latest run of a check. `status` is the forge's word, and `job` identifies its log."""
-
-    name: str
-    status: str
-    is_pending: bool
-    job: str = ""
-    detail: str = ""
-    is_optional: bool = False
-
-    @property
-    def has_failed(self) -> bool:
-        if self.is_pending or self.is_optional:
-            return False
-        return self.status not in ("success", "skipped", "neutral")
-
-
-class Comment(NamedTuple):
-    """A comment or review. `subject` is a file and line, or a review's verdict."""
-
-    time: str
-    author: str
-    subject: str
-    text: str
 
 
 class Forge(ABC):
@@ -92,30 +56,59 @@ class Forge(ABC):
         except ForgeError as error:
             if error.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY):
                 raise
-        await self.list_checks(base, commit)
+        await self.list_checks(commit, None)
 
     @abstractmethod
     def locate_api(self) -> str:
         """Return the repository's URL in the API."""
 
     @abstractmethod
+    async def read_own_login(self) -> str:
+        """Return the token's account, or nothing if the forge does not say."""
+
+    @abstractmethod
+    async def may_write(self, login: str) -> bool | None:
+        """Whether this account may write the repository; None if the forge does not say."""
+
+    @abstractmethod
     async def list_pulls(self, branch: str) -> list[Pull]: ...
 
     @abstractmethod
-    async def create_pull(self, branch: str, title: str, body: str, *, is_draft: bool) -> Pull: ...
+    async def list_open_pulls(self) -> list[Pull]: ...
 
     @abstractmethod
-    async def update_pull(self, pull: Pull, title: str, body: str | None) -> Pull:
-        """Keep the body if it is None. A draft stays a draft."""
+    async def read_pull(self, number: int) -> Pull | None:
+        """Return None if the repository has no such pull request."""
 
     @abstractmethod
-    async def list_checks(self, branch: str, commit: str) -> list[Check]: ...
+    async def create_pull(
+        self, branch: str, base: str, title: str, body: str, *, is_draft: bool
+    ) -> Pull: ...
+
+    @abstractmethod
+    async def update_pull(self, pull: Pull, title: str, body: str | None, base: str) -> Pull:
+        """Keep the body if it is None, and the base if it is empty. A draft stays a draft."""
+
+    @abstractmethod
+    async def has_ancestor(self, commit: str, ancestor: str) -> bool | None:
+        """Whether `commit` is or contains `ancestor`; None if the forge does not say."""
+
+    @abstractmethod
+    async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]: ...
 
     @abstractmethod
     async def read_log(self, commit: str, job: str) -> str: ...
 
     @abstractmethod
-    async def list_comments(self, pull: Pull) -> list[Comment]: ...
+    async def list_comments(self, pull: Pull) -> list[Comment]:
+        """Return the submitted reviews and the comments that the web page shows."""
+
+    @abstractmethod
+    async def read_issue(self, number: int) -> Issue | None:
+        """Return None if there is none, if it is confidential, or if it is a pull request."""
+
+    @abstractmethod
+    async def list_issue_comments(self, issue: Issue) -> list[Comment]: ...
 
 
 def keep_latest(items: list[Any], *keys: str) -> list[Any]:
