@@ -35,7 +35,7 @@ from corral.cowboy.cli.common import (
 from corral.cowboy.cli.doctor import doctor
 from corral.cowboy.cli.explain import explain, resubmit
 from corral.cowboy.cli.post import post
-from corral.cowboy.cli.pr import pr
+from corral.cowboy.cli.pr import issue, pr
 from corral.cowboy.cli.reply import reply
 from corral.cowboy.cli.turns import list_requests, turns
 
@@ -388,7 +388,7 @@ def schema() -> None:
     click.echo(schema_text(), nl=False)
 
 
-for _command in (turns, clones, doctor, explain, resubmit, reply, post, pr):
+for _command in (turns, clones, doctor, explain, resubmit, reply, post, pr, issue):
     cli.add_command(_command)
 add_query_commands(cli, list_requests, "explain")
 

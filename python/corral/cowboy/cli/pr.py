@@ -1,42 +1,36 @@
-"""`cowboy pr`: a conversation's pull request. Its proxy holds the token and makes the calls."""
+"""`cowboy pr` and `cowboy issue`: an agent's commands for its project's forge."""
 
-import contextlib
-import json
-import os
-import time
-from typing import Any, Final
+from typing import IO, Final
 
 import click
 
-from corral.core.errors import UnavailableError, UsageError
+from corral.core.errors import UsageError
+from corral.cowboy.cli.check_wait import wait_for_checks
+from corral.cowboy.cli.forge_client import ask_proxy, describe_subject
 from corral.cowboy.cli.post import load_secrets
-from corral.runner.protocol.forge_route import URL_VARIABLE
 
-REQUEST_TIMEOUT_S: Final = 300.0
-REQUEST_TIMEOUT_MIN_S: Final = 10.0
-POLL_MIN_S: Final = 2.0
-POLL_MAX_S: Final = 30.0
-EXIT_TIMEOUT: Final = 75
-RESULTS: Final = {
-    "passed": (0, "The checks have passed."),
-    "failed": (1, "A check has failed. `cowboy pr show` has the details."),
-    "none": (2, "The commit has no checks. Some start only for a pull request without conflicts."),
-}
+BODY_FILE_MAX_BYTES: Final = 256 * 1024  # more than the longest description
+_ALIASES: Final = {"view": "show", "create": "open", "checks": "wait"}
+
+_page = click.option(
+    "--page", type=click.IntRange(1), default=1, help="The page of a long discussion."
+)
+_comments = click.option("--comments", "-c", is_flag=True, hidden=True, expose_value=False)
 
 
-class OutageError(UnavailableError):
-    """A failure that may pass, though not before `wait_s`."""
+class _Group(click.Group):
+    """A group that also accepts the names which models know from gh."""
 
-    def __init__(self, message: str, *, hint: str = "", wait_s: float = 0) -> None:
-        super().__init__(message, hint=hint)
-        self.wait_s = wait_s
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return super().get_command(ctx, _ALIASES.get(cmd_name, cmd_name))
 
 
-@click.group()
+@click.group(cls=_Group)
 def pr() -> None:
-    """Open and follow a conversation's pull request.
+    """Open and follow pull requests.
 
     An isolated agent runs these in its clone, after `git push`. The project needs a token.
+    Without a NUMBER or link, they mean the current branch's pull request.
 
     \b
     Example:
@@ -45,10 +39,20 @@ def pr() -> None:
 
 
 @pr.command("open")
-@click.option("--title", required=True, metavar="TEXT", help="The title.")
-@click.option("--body", metavar="TEXT", help="The description; an update without it keeps the old.")
-@click.option("--draft", is_flag=True, help="Open it as a draft, which a person marks as ready.")
-def open_pull(title: str, body: str | None, draft: bool) -> None:
+@click.option("--title", "-t", required=True, metavar="TEXT", help="The title.")
+@click.option(
+    "--body", "-b", metavar="TEXT", help="The description; an update without it keeps the old."
+)
+@click.option(
+    "--body-file", "-F", type=click.File("rb"), help="Read the description from a file, or -."
+)
+@click.option("--base", "-B", metavar="BRANCH", help="Its target, in place of the project's base.")
+@click.option(
+    "--draft", "-d", is_flag=True, help="Open it as a draft, which a person marks as ready."
+)
+def open_pull(
+    title: str, body: str | None, body_file: IO[bytes] | None, base: str | None, draft: bool
+) -> None:
     """Open or update the branch's pull request.
 
     Prints its link. A repeat makes no second one.
@@ -57,25 +61,34 @@ def open_pull(title: str, body: str | None, draft: bool) -> None:
     Example:
       cowboy pr open --title "Fix the cart" --body "The total now includes tax."
     """
-    request = _describe_clone()
+    request = describe_subject()
+    if body_file is not None:
+        if body is not None:
+            raise UsageError("use either --body or --body-file")
+        body = _read_body(body_file)
     title, body = load_secrets().redact_json([title, body])
-    click.echo(_ask_proxy("open", request | {"title": title, "body": body, "draft": draft})["text"])
+    request |= {"title": title, "body": body, "base": base, "draft": draft}
+    click.echo(ask_proxy("open", request)["text"])
 
 
 @pr.command()
-def show() -> None:
+@click.argument("number", required=False)
+@_page
+@_comments
+def show(number: str | None, page: int) -> None:
     """Show its state, checks and comments.
 
     Includes the end of a failed check's log, where the forge offers that.
 
     \b
     Example:
-      cowboy pr show
+      cowboy pr show 12
     """
-    click.echo(_ask_proxy("show", _describe_clone())["text"])
+    click.echo(ask_proxy("show", describe_subject(number) | {"page": page})["text"])
 
 
 @pr.command()
+@click.argument("number", required=False)
 @click.option(
     "--timeout",
     "timeout_s",
@@ -92,113 +105,53 @@ def show() -> None:
     show_default=True,
     help="Seconds to wait for a further check; twice that for the first.",
 )
-def wait(timeout_s: int, settle_s: int) -> int:
+@click.option("--watch", is_flag=True, hidden=True, expose_value=False)
+def wait(number: str | None, timeout_s: int, settle_s: int) -> int:
     """Wait for the pushed commit's checks.
 
-    Exits with 0 if they pass, 1 if one fails, 2 if there are none, and 75 at the timeout.
-    After a further push, it waits for that commit.
+    Exits with 0 if they pass, 1 for a failure or a conflict, 2 if none has run, 3 if they wait
+    for a person, and 75 at the timeout. After a further push, it waits for that commit.
 
     \b
     Example:
       cowboy pr wait || cowboy pr show
     """
-    status, text = wait_for_checks(_describe_clone(), timeout_s, settle_s)
-    click.echo(text.strip())
-    return status
+    return wait_for_checks(describe_subject(number), timeout_s, settle_s, click.echo)
 
 
-def wait_for_checks(request: dict[str, Any], timeout_s: float, settle_s: float) -> tuple[int, str]:
-    """Poll ever more slowly. Return the exit status and the text."""
-    started = time.monotonic()
-    deadline = started + timeout_s
-    changed = started
-    last = {"seen": None, "text": ""}
-    while True:
-        now = time.monotonic()
-        delay_s = min(POLL_MIN_S + (now - started) / 5, POLL_MAX_S)
-        required_s = 0.0
-        try:
-            poll = _ask_proxy("checks", request, max(deadline - now, REQUEST_TIMEOUT_MIN_S))
-        except OutageError as error:
-            reason = str(error)
-            required_s = error.wait_s
-        else:
-            request = request | {"commit": ""}  # it was pushed; from now on, follow the branch
-            if poll["seen"] != last["seen"]:
-                changed = time.monotonic()
-            last = poll
-            reason = "a check is still pending"
-            if poll["result"] != "pending":
-                quiet_s = 2 * settle_s if poll["result"] == "none" else settle_s
-                if poll["result"] == "failed" or now >= changed + quiet_s:
-                    status, sentence = RESULTS[poll["result"]]
-                    return status, f"{sentence}\n{poll['text']}"
-                reason = "more checks may still appear"
-                delay_s = min(delay_s, changed + quiet_s - now)
-        left_s = max(0, deadline - time.monotonic())
-        time.sleep(min(max(delay_s, required_s), left_s))
-        if required_s >= left_s:
-            return EXIT_TIMEOUT, f"Timeout after {timeout_s} s: {reason}.\n{last['text']}"
+@click.group(cls=_Group)
+def issue() -> None:
+    """Read the project's issues.
+
+    For an isolated agent, in a project with a token.
+
+    \b
+    Example:
+      cowboy issue show 2
+    """
 
 
-def _describe_clone() -> dict[str, Any]:
-    """Return the current branch and its upstream, the commit, and where git has pushed that."""
-    if not os.environ.get(URL_VARIABLE):
-        raise UsageError(
-            "`cowboy pr` works only in an isolated agent's conversation, in a project with a token",
-            hint="the operator sets the project's token_env, or --project-token",
-        )
-    commit = _run_git("rev-parse", "--verify", "HEAD")
-    if not commit:
-        raise UsageError("git finds no commit here", hint="run this in the project's clone")
-    branch = _run_git("branch", "--show-current")
-    upstream = _run_git("config", f"branch.{branch}.merge").removeprefix("refs/heads/")
-    name_format = "--format=%(refname:lstrip=3)"
-    pushed_to = _run_git("for-each-ref", "--contains", commit, name_format, "refs/remotes")
-    return {"branches": [branch, upstream], "commit": commit, "pushed_to": pushed_to.split()}
+@issue.command("show")
+@click.argument("number")
+@_page
+@_comments
+def show_issue(number: str, page: int) -> None:
+    """Show an issue and its comments.
+
+    NUMBER can also be its link.
+
+    \b
+    Example:
+      cowboy issue show 2
+    """
+    click.echo(ask_proxy("issue", describe_subject(number) | {"page": page})["text"])
 
 
-def _run_git(*arguments: str) -> str:
-    import subprocess
-
+def _read_body(file: IO[bytes]) -> str:
+    data = file.read(BODY_FILE_MAX_BYTES + 1)
+    if len(data) > BODY_FILE_MAX_BYTES:
+        raise UsageError(f"--body-file has more than {BODY_FILE_MAX_BYTES} bytes")
     try:
-        done = subprocess.run(["git", *arguments], capture_output=True, check=False)
-    except OSError as error:
-        raise UnavailableError(f"git cannot start: {error.strerror}") from None
-    return done.stdout.decode(errors="replace").strip()
-
-
-def _ask_proxy(
-    command: str, request: dict[str, Any], timeout_s: float = REQUEST_TIMEOUT_S
-) -> dict[str, Any]:
-    from http.client import HTTPConnection, HTTPException
-
-    address = os.environ[URL_VARIABLE].removeprefix("http://")
-    with contextlib.closing(HTTPConnection(address, timeout=timeout_s)) as connection:
-        try:
-            connection.connect()
-        except OSError as error:
-            raise _explain_refusal(error) from None
-        try:
-            connection.request("POST", f"/pr/{command}", json.dumps(request).encode())
-            response = connection.getresponse()
-            text = response.read().decode(errors="replace")
-        except (OSError, HTTPException):
-            raise OutageError("Corral's proxy gave no response", hint="a repeat is safe") from None
-    if response.headers.get_content_type() != "application/json":
-        raise UnavailableError(text.strip())
-    result: dict[str, Any] = json.loads(text)
-    if "retry_after_s" in result:
-        raise OutageError(result["error"], hint=result["hint"], wait_s=result["retry_after_s"])
-    if "error" in result:
-        kind = UsageError if result["is_usage"] else UnavailableError
-        raise kind(result["error"], hint=result["hint"])
-    return result
-
-
-def _explain_refusal(error: OSError) -> UnavailableError:
-    """The proxy lives as long as Corral's sandbox, so an inner one is in the way."""
-    hint = "run this command outside the agent's own sandbox, with escalated permissions"
-    if os.environ.get("CODEX_SANDBOX_NETWORK_DISABLED"):
-        return UnavailableError("Codex's sandbox has no network", hint=hint)
-    return UnavailableError(f"Corral's proxy is unreachable: {error.strerror}", hint=hint)
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise UsageError("--body-file is not UTF-8 text") from None

@@ -17,6 +17,7 @@ from corral.core.ids import digest
 from corral.core.sqlite import SqliteReader
 from corral.core.wire import attachments, push_line
 from corral.cowboy import crashpoints
+from corral.cowboy.config import AcpRunner
 from corral.cowboy.daemon.control_handlers import ControlHandlers
 from corral.cowboy.daemon.lookup_handlers import SQL
 from corral.cowboy.daemon.reply_handlers import parse_reply
@@ -140,12 +141,20 @@ def _parse_post(engine: Engine, request: Request) -> RunResult:
         raise UsageError(str(error)) from None
     if len(field) > config.attachments_max_bytes:
         raise UsageError(f"the files exceed attachments_max_bytes ({config.attachments_max_bytes})")
-    if push_line.has_imitation(body):
+    if push_line.has_imitation(body) or (body.strip() and _has_token(engine)):
         body = b"(All of this message is the agent's own text.)\n\n" + body
     result = RunResult(RunOutcome.COMPLETED, body, "", went=True, attachments=field)
     if result.blank:
         raise UsageError("the post is empty")
     return result
+
+
+def _has_token(engine: Engine) -> bool:
+    """Whether the source's replies can end with Corral's line, which a post must not pass for."""
+    runner = engine.config.runner
+    if not isinstance(runner, AcpRunner):
+        return False
+    return any(project.token_env for project in runner.projects.values())
 
 
 def _check_limits(engine: Engine, delay_s: float) -> None:

@@ -91,7 +91,7 @@ class Pool:
         if plan.forges:
             from corral.runner.forge import push_reports
 
-            self.pushes = push_reports.PushReports(plan, self.git)
+            self.pushes = push_reports.PushReports(agent, plan, channels, self.git)
         self.push_lines = PushLines(agent, source, self.pushes, self.work, self.find_channel)
         if self.pushes is not None:
             self.spool.complete = self.push_lines.complete_late

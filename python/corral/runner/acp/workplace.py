@@ -5,7 +5,9 @@ import os
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from corral.core.shapes import as_list
 from corral.core.text import join_paragraphs
 from corral.runner.acp.output.transcript import Transcript
 from corral.runner.acp.prompt import Prompt
@@ -14,7 +16,7 @@ from corral.runner.acp.tools import mcp
 from corral.runner.acp.uploads import Uploads
 from corral.runner.acp.work import pending_notes
 from corral.runner.acp.work.interruptions import Interruptions
-from corral.runner.network.plan import Egress
+from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.projects import environment_script, rights
 from corral.runner.projects.clone_paths import locate_clones
 from corral.runner.projects.lineage import Holding, Lineage
@@ -42,6 +44,9 @@ from corral.runner.storage.directories import (
 )
 from corral.runner.vendors.default import HOST_TOOL
 from corral.runner.vendors.registry import VENDORS
+
+if TYPE_CHECKING:
+    from corral.runner.forge.lookups import Lookups
 
 INLINE_MAX_BYTES = 64 * 1024  # the bridge makes a file of a longer reply, with its last line
 PUSH_LINE_MAX_BYTES = 3 * 1024
@@ -72,9 +77,10 @@ _MOVED = (
 )
 _OPEN_NETWORK = "with network access"
 _CLOSED_NETWORK = (
-    "whose proxy refuses all but a few hosts. If you need another, ask for it with the tool "
+    "whose proxy allows {hosts}. If you need another, ask for it with the tool "
     f"{HOST_TOOL}. The user cannot reach a server that you start"
 )
+HOSTS_TOLD_MAX = 40
 
 
 class Workplace:
@@ -94,6 +100,8 @@ class Workplace:
         self.channel = channel
         self.is_busy: Callable[[], bool] = lambda: False  # with background work or a terminal
         self._merges: MergeWatch | None = None  # once an agent starts in a clone
+        self._lookups: Lookups | None = None  # once it has a request in a project with a token
+        self._briefing = ""  # about its pull requests, for the next prompt
         self._manifest = Manifest()
         self._introduction: list[str] = []  # for the first prompt of a process
         self._has_moved = False  # to another home, which the introduction says
@@ -158,7 +166,9 @@ class Workplace:
             return None
         if self.workspace is not None:
             self.workspace.hidden = sandbox.list_hidden(Path(os.path.realpath(self.directory)))
-        network = _CLOSED_NETWORK if sandbox.plan.network else _OPEN_NETWORK
+        network = _OPEN_NETWORK
+        if sandbox.plan.network:
+            network = _CLOSED_NETWORK.format(hosts=self._describe_hosts(sandbox.plan.network))
         self._introduction.append(_SANDBOX_FOR_AGENT.format(network=network))
         # The runner writes there. As a mount point, it cannot be replaced with a link.
         self.uploads.create_directory()
@@ -264,6 +274,8 @@ class Workplace:
         if self._merges is None or self._holding is None:
             return
         has_work = request.order.text or request.files
+        if has_work and self.location.project in self._plan.forges:
+            await self._brief_model(request)
         if has_work and (news := await self._merges.begin_request(request, is_warm=is_warm)):
             transcript.add_endnote(news)
         branch = self._merges.read_branch()
@@ -323,6 +335,8 @@ class Workplace:
                 lineage.write_holding(self.location.project, self._holding)
         if self._merges is not None:
             notes.append(self._merges.take_note())
+        notes.append(self._briefing)
+        self._briefing = ""
         return join_paragraphs(*notes)
 
     def _resolve_root(self) -> Path:
@@ -341,6 +355,14 @@ class Workplace:
         if self.workspace is not None:
             self.workspace.root = self.root
 
+    def _describe_hosts(self, network: NetworkPlan) -> str:
+        granted = as_list(self.channel.read_record(records.HOSTS).get("hosts"))
+        hosts = list(dict.fromkeys([*network.hosts, *map(str, granted)]))
+        if not hosts:
+            return "no host of your choice"
+        more = " and some more" if len(hosts) > HOSTS_TOLD_MAX else ""
+        return f"only these hosts: {', '.join(hosts[:HOSTS_TOLD_MAX])}{more}"
+
     def _build_egress(self) -> Egress:
         return Egress(
             granted=self.channel.locate_record(records.HOSTS),
@@ -349,12 +371,33 @@ class Workplace:
             forge=self._plan.forges.get(self.location.project),
         )
 
+    def _find_route(self) -> ForgeRoute | None:
+        """Only a clone of a project with a token has one."""
+        from corral.runner.forge.conversations import build_route
+
+        base = self._plan.forges.get(self.location.project)
+        if base is None or not self.location.branch:
+            return None
+        agent = self._projects.agent if self._projects else ""  # a rehearsal has none
+        route = build_route(base, agent, self.channel, self.location.branch)
+        route["base"] = route["base"] or read_manifest(self.directory).base
+        return route
+
+    async def _brief_model(self, request: PrepareRequest) -> None:
+        from corral.runner.forge import conversations
+        from corral.runner.forge.lookups import Lookups
+
+        conversations.mark_chat(self.channel, request)
+        if self._projects and (route := self._find_route()):
+            self._lookups = self._lookups or Lookups(self._projects.git)
+            self._briefing = await conversations.brief_model(self._lookups, route)
+
     def _open_forge(self, sandbox: Sandbox) -> ForgeRoute | None:
         """Return the route through which the agent can push, and tell it of that."""
-        from corral.runner.forge.conversations import NOTE, SECRETS_MAX_BYTES, find_route
+        from corral.runner.forge.conversations import NOTE, SECRETS_MAX_BYTES
 
         plan = self._plan
-        route = find_route(plan, self.channel, self.location.project, self.location.branch)
+        route = self._find_route()
         if route is None:
             return None
         manifest = read_manifest(self.directory)
@@ -363,7 +406,6 @@ class Workplace:
         secrets.reload()
         secrets.add_private_texts(manifest.copied.values(), manifest.plain_words)
         route["secrets"] = secrets.list_values(SECRETS_MAX_BYTES)
-        route["base"] = route["base"] or manifest.base
         self.add_note(NOTE.format(branch=route["branch"]))
         return route
 

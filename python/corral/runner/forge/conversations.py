@@ -1,27 +1,99 @@
-"""Give a conversation its route, and tell its model what that allows."""
+"""Give a conversation its route, and tell its model what that allows and what has happened."""
 
+import contextlib
+from pathlib import Path
 from typing import Final
 
+from corral.core.text import join_paragraphs
+from corral.runner.forge import home_branches, journal
+from corral.runner.forge.lookups import Lookups
+from corral.runner.forge.push_texts import format_branch
+from corral.runner.forge.routes import find_stem
+from corral.runner.forge.status import Status
+from corral.runner.homes import choice
 from corral.runner.protocol.forge_route import ForgeRoute
-from corral.runner.protocol.plan import AcpPlan
+from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 SECRETS_MAX_BYTES: Final = 96 * 1024  # a route travels in a variable, which Linux limits to 128 KiB
 NOTE: Final = (
     "Note from the chat system: `git fetch` and `git push` work in your clone without a login. "
-    "You can push only the branch {branch}, and branches whose names begin with {branch}-. "
+    "You can push the branch {branch}, and branches whose names begin with {branch}-. "
     "Tags, push options and Git LFS are refused. For a pull request, push and then run "
-    "`cowboy pr open --title TEXT [--body TEXT] [--draft]`; gh and glab have no login. "
-    "`cowboy pr wait` waits for its checks, and `cowboy pr show` prints them and review comments."
+    "`cowboy pr open --title TEXT [--body TEXT] [--draft] [--base BRANCH]`; gh and glab have no "
+    "login. `cowboy pr wait` waits for its checks, and `cowboy pr show` prints them and review "
+    "comments. `cowboy issue show N` and `cowboy pr show N` read any issue or pull request of this "
+    "repository, by its number or link. To continue a pull request from an earlier conversation of "
+    "this chat, fetch its branch, switch to it and push there. To build on anybody else's branch, "
+    "push to one of yours and use --base."
+)
+_IS_OPEN: Final = (
+    "Note from the chat system: pull request {number} is open for the branch {branch}. A push "
+    "there adds to it, and `cowboy pr open` there replaces its title and description. If this "
+    "request is an unrelated task, first start another branch from the base: "
+    "`git fetch origin && git switch --no-track -c {own}-NAME origin/BASE`, where BASE is {base}."
+)
+_HAS_OTHERS_PUSH: Final = (
+    "Note from the chat system: somebody else has pushed to the branch {branch}, which is now at "
+    "{commit}. Fetch and merge their commits before you work there, and do not force-push over "
+    "them."
 )
 
 
-def find_route(plan: AcpPlan, channel: Channel, project: str, branch: str) -> ForgeRoute | None:
-    """Return None without a token. `branch` comes from a `Holding`, never from the clone."""
-    if project not in plan.forges or not branch:
-        return None
-    route = plan.forges[project].copy()
-    route["branch"] = branch.partition("-")[0]  # after a merge, it has a number
+def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> ForgeRoute:
+    """`branch` comes from a `Holding`, never from the clone."""
+    route = base.copy()
+    route["branch"] = find_stem(branch)  # after a merge, it has a number
     route["journal"] = str(channel.locate_record(records.FORGE_JOURNAL))
+    route["home"] = str(_locate_home(agent, channel))
+    route["chat_mark"] = str(channel.locate_record(records.SERVES_CHAT))
     return route
+
+
+def share_journals(agent: str, channels: Path) -> None:
+    """Give each home the branches that its conversations have pushed under release 0.9."""
+    for path in channels.glob(f"*.{records.FORGE_JOURNAL}"):
+        home = _locate_home(agent, Channel.of_record(path))
+        with contextlib.suppress(OSError):
+            home_branches.share_entries(home, journal.read_entries(path)[0])
+
+
+def mark_chat(channel: Channel, request: PrepareRequest) -> None:
+    """A person's request lets its conversation push all branches of its home."""
+    chat = request.origin
+    is_automatic = chat.unprompted or chat.one_off or chat.webhook
+    if is_automatic or request.approval or channel.has_record(records.SERVES_CHAT):
+        return
+    with contextlib.suppress(OSError):  # it keeps its own branches
+        channel.write_record(records.SERVES_CHAT, {}, flush=False)
+
+
+async def brief_model(lookups: Lookups, route: ForgeRoute) -> str:
+    """Return what the model must know about its pushed branches before a request."""
+    questions = dict.fromkeys(lookups.list_current(route), ())
+    findings = await lookups.ask(route, questions, wants_checks=False)
+    notes = []
+    for branch, finding in findings.items():
+        notes += _describe_branch(route, branch, finding.status)
+    return join_paragraphs(*notes)
+
+
+def _describe_branch(route: ForgeRoute, branch: str, status: Status) -> list[str]:
+    name = format_branch(branch)
+    notes = []
+    if status.pull and status.is_open:
+        base = format_branch(route["base"] or status.pull.base)
+        own = route["branch"]
+        notes.append(_IS_OPEN.format(number=status.pull.number, branch=name, own=own, base=base))
+    has_ended = status.pull is not None and not status.is_open
+    if status.commit and status.is_ours is False and not has_ended:
+        notes.append(_HAS_OTHERS_PUSH.format(branch=name, commit=status.commit[:12]))
+    return notes
+
+
+def _locate_home(agent: str, channel: Channel) -> Path:
+    """Without separate homes, all conversations have the owner's."""
+    name = str(channel.read_record(records.HOME).get("name"))
+    home = name if choice.NAME.fullmatch(name) else choice.OWNER
+    return (channel.directory.parent / f"branches-{agent}" / home).absolute()

@@ -19,7 +19,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.http import client
 from corral.core.http.proxies import ProxyUrlError, find_proxy
 from corral.runner import crashpoints
-from corral.runner.forge import pushes, routes
+from corral.runner.forge import home_branches, pushes, routes
 from corral.runner.forge.journal import Entry, Step, record_intent, record_result
 from corral.runner.forge.pushes import Push
 from corral.runner.network.tunnels import CONNECT_TIMEOUT_S
@@ -99,11 +99,13 @@ class GitProxy:
     async def _forward_push(self, request: web.BaseRequest, push: Push) -> bytes:
         """Return the server's report. A ref that it does not name gets no result in the journal."""
         journal = self._route["journal"]
-        if objection := pushes.find_objection(self._route, push):
+        if objection := pushes.find_objection(home_branches.list_stems(self._route), push):
             record_result(journal, Entry(Step.PUSH_REFUSED))
             raise _RefusedError(f"{objection}; nothing was pushed")
+        intents = _list_intents(push)
         try:
-            record_intent(journal, *_list_entries(push, dict.fromkeys(push.commits, Step.PUSHING)))
+            home_branches.share_entries(self._route["home"], intents)
+            record_intent(journal, *intents)
         except OSError as error:
             raise _RefusedError(f"the push cannot be recorded: {error.strerror}") from None
         crashpoint(crashpoints.PUSH_INTENDED)
@@ -196,6 +198,14 @@ def _explain_status(route: routes.ForgeRoute, service: str, status: int) -> str:
 
 def _select_headers(request: web.BaseRequest, names: Iterable[str]) -> dict[str, str]:
     return {name: request.headers[name] for name in names if name in request.headers}
+
+
+def _list_intents(push: Push) -> list[Entry]:
+    intents = [
+        Entry(Step.REPLACING, ref.removeprefix(pushes.HEADS), commit)
+        for ref, commit in push.replaced.items()
+    ]
+    return intents + _list_entries(push, dict.fromkeys(push.commits, Step.PUSHING))
 
 
 def _list_entries(push: Push, steps: Mapping[str, Step]) -> list[Entry]:

@@ -18,16 +18,21 @@ READ_MAX_BYTES: Final = 1024 * 1024  # of the newest entries
 
 class Step(StrEnum):
     PUSHING = "pushing"
+    REPLACING = "replacing"  # the commit that the branch has before that push
     PUSHED = "pushed"
     PUSH_FAILED = "push_failed"  # the server has said so, or was not reached
     PUSH_REFUSED = "push_refused"  # by the proxy
     OPENING = "opening"
     OPENED = "opened"
     OPEN_FAILED = "open_failed"
+    RETITLED = "retitled"
 
 
 class Entry(NamedTuple):
-    """One step on one branch, whose name lacks `refs/heads/`."""
+    """One step on one branch, whose name lacks `refs/heads/`.
+
+    Release 0.9 skips an entry with a new step or a new field, so known steps get no further field.
+    """
 
     step: Step
     branch: str = ""  # a refusal needs none

@@ -1,51 +1,36 @@
-"""The proxy's side of `cowboy pr`. A request chooses only a text and one of its own branches."""
+"""The proxy's side of `cowboy pr` and `cowboy issue`.
+
+A request chooses only texts, a number and branches. It can change only the pull request of a branch
+that its conversation may push.
+"""
 
 import asyncio
-import contextlib
-import fcntl
 import json
-import os
-from collections.abc import AsyncIterator
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from aiohttp import web
 
-from corral.core.crashpoints import crashpoint
-from corral.core.errors import CorralError, StorageError, UnavailableError, UsageError
-from corral.core.text import printable, storable
-from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
-from corral.runner.forge import pull_reports, targets
-from corral.runner.forge.api.base import Forge, Pull
+from corral.core.errors import CorralError, UnavailableError, UsageError
+from corral.runner.forge import home_branches, openings, pull_reports, readings
+from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
-from corral.runner.forge.journal import Entry, Step, read_entries, record_intent, record_result
-from corral.runner.forge.routes import ForgeRoute, hide_token, owns_branch
-
-TITLE_MAX_CHARS: Final = 240
-BODY_MAX_CHARS: Final = 60_000
-LOCK_TIMEOUT_S: Final = 90.0
-LOCK_POLL_S: Final = 0.1
-LATE_CREATION_S: Final = 5.0
-
-
-class Order(NamedTuple):
-    """A command's request. `unpushed` is the clone's commit, unless git knows it to be pushed."""
-
-    branch: str
-    unpushed: str
-    title: str
-    body: str | None
-    is_draft: bool
+from corral.runner.forge.orders import Order, parse_order
+from corral.runner.forge.references import Reference, parse_reference
+from corral.runner.forge.routes import ForgeRoute, hide_token
+from corral.runner.forge.status import Facts, make_status
 
 
 async def serve_pull_request(route: ForgeRoute, request: web.BaseRequest) -> web.Response:
     """Respond to `POST /pr/...` with the command's result or error."""
-    command = {"/pr/open": _open, "/pr/show": _show, "/pr/checks": _poll}.get(request.path)
+    command = _COMMANDS.get(request.path)
     if command is None or request.method != "POST":
         return web.Response(status=HTTPStatus.NOT_FOUND, text="Use `cowboy pr`.\n")
     try:
-        order = _parse_order(route, await request.read())
+        _check_route(route)
+        stems = await asyncio.to_thread(home_branches.list_stems, route)
+        order = parse_order(route, stems, await request.read())
         async with open_forge(route) as forge:
             result = await command(forge, order)
     except CorralError as error:
@@ -56,138 +41,85 @@ async def serve_pull_request(route: ForgeRoute, request: web.BaseRequest) -> web
     return web.json_response(body=hide_token(route, json.dumps(result).encode()))
 
 
-def _parse_order(route: ForgeRoute, data: bytes) -> Order:
+def _check_route(route: ForgeRoute) -> None:
     if not route["token"]:
         raise UnavailableError(f"{route['variable']} holds no token", hint="tell the operator")
     if not route["branch"]:
         raise UsageError("this sandbox has no branch of its own", hint="ask the agent in a chat")
-    try:
-        fields = json.loads(data)
-        own = [name for name in fields["branches"] if owns_branch(route, name)]
-        branch = own[0] if own else route["branch"]
-        body = fields.get("body")
-        return Order(
-            branch=branch,
-            unpushed="" if branch in fields["pushed_to"] else storable(fields["commit"]),
-            title=" ".join(pull_reports.redact(route, fields.get("title", "")).split()),
-            body=None if body is None else pull_reports.redact(route, body),
-            is_draft=bool(fields.get("draft")),
-        )
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        raise UsageError("the request is malformed", hint="use `cowboy pr`") from None
 
 
-async def _read_head(forge: Forge, branch: str, unpushed: str = "") -> str:
-    """Return the pushed commit. Raises `UsageError` if there is none, or the clone is ahead."""
-    hint = f"first run: git push origin HEAD:refs/heads/{branch}"
-    commit = await forge.read_branch(branch)
-    if commit is None:
-        pull = await forge.find_pull(branch)  # a merge may delete its branch
-        if pull is None:
-            raise UsageError(f"the branch {branch} is not pushed", hint=hint)
-        commit = pull.head
-    if unpushed not in ("", commit):
-        raise UsageError(f"commit {unpushed[:12]} is not pushed to {branch}", hint=hint)
-    return commit
+async def _open(forge: Forge, order: Order) -> dict[str, Any]:
+    return {"text": await openings.open_pull(forge, order)}
 
 
-async def _show(forge: Forge, order: Order) -> dict[str, Any]:
-    commit = await _read_head(forge, order.branch)
-    text = await pull_reports.build_report(forge, order.branch, commit)
-    if order.unpushed not in ("", commit):
+async def _show_pull(forge: Forge, order: Order) -> dict[str, Any]:
+    if order.reference:
+        return await _show(forge, parse_reference(forge.route, order.reference, "pull"), order.page)
+    facts = await _read_branch(forge, order._replace(unpushed=""))
+    text = await pull_reports.build_pull_report(forge, order.branch, facts, order.page)
+    if order.unpushed not in ("", facts.commit):
         text = f"Your commit {order.unpushed[:12]} is not pushed.\n{text}"
     return {"text": text}
 
 
+async def _show_issue(forge: Forge, order: Order) -> dict[str, Any]:
+    return await _show(forge, parse_reference(forge.route, order.reference, "issue"), order.page)
+
+
+async def _show(forge: Forge, reference: Reference, page: int) -> dict[str, Any]:
+    """Where issues and pull requests share their numbers, a link to an issue may mean either."""
+    if reference.kind == "issue":
+        if issue := await forge.read_issue(reference.number):
+            return {"text": await pull_reports.build_issue_report(forge, issue, page)}
+        if forge.route["kind"] == "gitlab" or not await forge.read_pull(reference.number):
+            repository = forge.route["repository"]
+            raise UsageError(f"{repository} has no issue {reference.number} that can be shown")
+    facts = await _read_numbered(forge, reference.number)
+    return {"text": await pull_reports.build_pull_report(forge, "", facts, page)}
+
+
 async def _poll(forge: Forge, order: Order) -> dict[str, Any]:
-    commit = await _read_head(forge, order.branch, order.unpushed)
-    checks = await forge.list_checks(order.branch, commit)
+    if order.reference:
+        reference = parse_reference(forge.route, order.reference, "pull")
+        if reference.kind != "pull":
+            raise UsageError("that link leads to an issue, which has no checks")
+        facts = await _read_numbered(forge, reference.number)
+    else:
+        facts = await _read_branch(forge, order)
+    facts = await readings.add_checks(forge, facts)
+    status = make_status(facts)
     return {
-        "result": pull_reports.judge_checks(checks),
-        "seen": [commit, *sorted(f"{check.name} {check.status}" for check in checks)],
-        "text": pull_reports.format_checks(forge, commit, checks),
+        "commit": status.commit,
+        "checks": status.checks,
+        "has_conflict": status.has_conflict,
+        "has_ended": not (status.running or status.waiting),
+        "summary": pull_reports.advise(status),
+        "lines": pull_reports.list_check_lines(forge.route, facts.checks or ()),
+        "text": pull_reports.format_checks(forge.route, facts),
     }
 
 
-async def _open(forge: Forge, order: Order) -> dict[str, Any]:
-    await targets.settle_target(forge, order.branch)
-    if not 0 < len(order.title) <= TITLE_MAX_CHARS:
-        raise UsageError(f"--title needs 1 to {TITLE_MAX_CHARS} characters")
-    if len(order.body or "") > BODY_MAX_CHARS:
-        raise UsageError(f"--body can have at most {BODY_MAX_CHARS} characters")
-    journal = forge.route["journal"]
-    async with _lock_journal(journal):
-        commit = await _read_head(forge, order.branch, order.unpushed)
-        pull = await _find_current(forge, order.branch, commit)
-        if pull is None and await asyncio.to_thread(_has_unanswered_open, journal, order.branch):
-            await asyncio.sleep(LATE_CREATION_S)  # the server may still be working on it
-            pull = await _find_current(forge, order.branch, commit)
-        if pull is None:
-            pull = await _create_pull(forge, order, commit)
-            outcome = "Opened."
-        elif pull.state == "open":
-            pull = await forge.update_pull(pull, order.title, order.body)
-            outcome = "Updated."
-        elif pull.state == "merged":
-            outcome = "Nothing to open: there is no new commit."
-        else:
-            message = f"{printable(pull.url)} was closed without a merge"
-            raise UsageError(message, hint="`cowboy pr show` may say why; a person can reopen it")
-        crashpoint(OPEN_ANSWERED)
-        opened = Entry(Step.OPENED, order.branch, url=pull.url)
-        await asyncio.to_thread(record_result, journal, opened)
-        crashpoint(OPEN_RECORDED)
-    if order.is_draft and not pull.is_draft:
-        outcome += " It is no draft: --draft applies only to a new pull request."
-    return {"text": f"{outcome} {pull_reports.describe_pull(pull, order.branch)}"}
+async def _read_branch(forge: Forge, order: Order) -> Facts:
+    if not order.branch:
+        raise UsageError("the clone is on no branch", hint="name a pull request by its number")
+    facts = await readings.read_branch(forge, order.branch)
+    if facts.pull and not facts.commit:  # a merge may delete its branch
+        facts = facts._replace(commit=facts.pull.head)
+    openings.refuse_unpushed(order, facts.commit)
+    return facts
 
 
-async def _find_current(forge: Forge, branch: str, commit: str) -> Pull | None:
-    """Return the pull request that has this commit, even if it has ended."""
-    pull = await forge.find_pull(branch)
-    if pull and (pull.state == "open" or pull.head == commit):
-        return pull
-    return None
+async def _read_numbered(forge: Forge, number: int) -> Facts:
+    pull = await forge.read_pull(number)
+    if pull is None:
+        message = f"{forge.route['repository']} has no pull request {number}"
+        raise UsageError(message, hint=f"for an issue, run `cowboy issue show {number}`")
+    return await readings.read_pull(forge, pull)
 
 
-async def _create_pull(forge: Forge, order: Order, commit: str) -> Pull:
-    journal = forge.route["journal"]
-    await asyncio.to_thread(record_intent, journal, Entry(Step.OPENING, order.branch))
-    crashpoint(OPEN_INTENDED)
-    body = order.body or ""
-    try:
-        return await forge.create_pull(order.branch, order.title, body, is_draft=order.is_draft)
-    except ForgeError as error:
-        # The response may be lost, or somebody else was faster.
-        if not error.wait_s and (pull := await _find_current(forge, order.branch, commit)):
-            return pull
-        if error.is_temporary:
-            error.hint = error.hint or "repeat the command later; that makes no second pull request"
-        else:
-            await asyncio.to_thread(record_result, journal, Entry(Step.OPEN_FAILED, order.branch))
-        raise
-
-
-def _has_unanswered_open(journal: str, branch: str) -> bool:
-    for entry in reversed(read_entries(journal)[0]):
-        if entry.branch == branch and entry.step in (Step.OPENING, Step.OPENED, Step.OPEN_FAILED):
-            return entry.step == Step.OPENING
-    return False
-
-
-@contextlib.asynccontextmanager
-async def _lock_journal(journal: str) -> AsyncIterator[None]:
-    """Exclude any other `open`: a forge's own check for duplicates need not be atomic."""
-    try:
-        with os.fdopen(os.open(journal, os.O_WRONLY | os.O_CREAT, 0o600), "ab") as file:
-            async with asyncio.timeout(LOCK_TIMEOUT_S):
-                while True:
-                    with contextlib.suppress(BlockingIOError):
-                        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                        break
-                    await asyncio.sleep(LOCK_POLL_S)
-            yield
-    except TimeoutError:
-        raise UnavailableError("another `cowboy pr open` still runs", hint="try later") from None
-    except OSError as error:
-        raise StorageError(f"nothing was opened: cannot record it: {error.strerror}") from None
+_COMMANDS: Final = {
+    "/pr/open": _open,
+    "/pr/show": _show_pull,
+    "/pr/checks": _poll,
+    "/pr/issue": _show_issue,
+}

@@ -1,47 +1,45 @@
 """End a conversation's messages with a line about the pushes since its previous one.
 
+In a project with a token, every reply has the line, so that the agent's text cannot pass for it.
 A message claims a part of the journal under its turn's id, before it is sent. Whatever is sent
 under that id after a kill gets the same part, and no other message does.
 """
 
-import asyncio
 import contextlib
-import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
-from corral.core import logs
 from corral.core.crashpoints import crashpoint, register
 from corral.core.text import join_paragraphs
 from corral.core.wire import push_line
-from corral.runner.forge import journal, push_texts
+from corral.runner.forge import conversations, journal, push_texts
+from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.push_texts import Finding
-from corral.runner.projects.git import CommandError, Git
+from corral.runner.projects.git import Git
+from corral.runner.projects.lineage import read_lineage
 from corral.runner.protocol.forge_route import ForgeRoute
-from corral.runner.protocol.messages import REPLY_OUTCOMES, RunResult
+from corral.runner.protocol.messages import REPLY_OUTCOMES, RunOutcome, RunResult
 from corral.runner.protocol.plan import AcpPlan
-from corral.runner.python_command import build_python_command
 from corral.runner.replies.markdown import close_fence
 from corral.runner.replies.outcome import add_facts
 from corral.runner.replies.quiet import is_quiet_word
-from corral.runner.sandbox.confinement import OUTSIDE
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
 CLAIMED: Final = register("forge.report.claimed", "a message has its pushes, and is not sent")
-LOOKUP_TIMEOUT_S = 15.0  # well below the bridge's wait for a stop
 CLAIMS_MAX: Final = 16
-
-_log = logs.get("cowboy.runner")
 
 
 class PushReports:
     """The lines of one source's conversations."""
 
-    def __init__(self, plan: AcpPlan, git: Git) -> None:
+    def __init__(self, agent: str, plan: AcpPlan, channels: Path, git: Git) -> None:
+        self._agent = agent
         self._plan = plan
-        self._git = git
+        self._lookups = Lookups(git)
+        conversations.share_journals(agent, channels)
 
     def has_news(self, channel: Channel) -> bool:
         """Whether the journal has entries that no message has claimed."""
@@ -50,18 +48,22 @@ class PushReports:
         return bool(entries)
 
     async def add_line(self, channel: Channel, turn: str, result: RunResult) -> RunResult:
-        """Return the result with its line. Without a push, this does not wait."""
-        route = self._plan.forges.get(str(channel.read_record(records.PROJECT).get("name")))
-        news = ""
+        """Return the result with its line. If the conversation never pushed, this does not wait."""
+        route = self._find_route(channel)
+        is_imitated = push_line.has_imitation(result.reply + b"\n" + result.work)
         if entries := _claim_entries(channel, turn):
-            branches = push_texts.list_branches(entries)[: push_texts.BRANCHES_SHOWN_MAX]
-            findings = await self._ask_server(route, branches) if route and branches else {}
+            findings = await self._ask(route, _list_questions(entries))
             news = push_texts.describe_entries(entries, findings)
             if result.failure.safe_stop_ms:  # an outage's later notices are shown only then
                 result = add_facts(result, made_progress=True)
-        if route and push_line.has_imitation(result.reply + b"\n" + result.work):
-            news = f"{news or 'No new push.'} {push_line.IMITATED}"
-        return _append_line(result, f"{push_line.LABEL} {news}") if news else result
+        elif route and (is_imitated or _ends_with_agents_text(result)):
+            questions = dict.fromkeys(self._lookups.list_current(route), ())
+            news = push_texts.describe_standing(await self._ask(route, questions))
+        else:
+            return result
+        if is_imitated:
+            news = f"{news} {push_line.IMITATED}"
+        return _append_line(result, f"{push_line.LABEL} {news}")
 
     def release_claim(self, channel: Channel, turn: str) -> None:
         """Leave the entries to the next message, because this one may not be shown."""
@@ -69,17 +71,35 @@ class PushReports:
         if claims.pop(turn, None):
             _store_claims(channel, claims)
 
-    async def _ask_server(self, route: ForgeRoute, branches: Sequence[str]) -> dict[str, Finding]:
-        """A child asks, because the runner has neither TLS nor threads."""
-        command = build_python_command(f"{__package__}.lookup_main")
-        question = json.dumps([route, branches]).encode()
-        try:
-            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                output = await self._git.read_output(command, {}, OUTSIDE, question)
-            return {branch: Finding(*found) for branch, found in json.loads(output).items()}
-        except (CommandError, OSError, ValueError) as error:
-            _log.warning("forge_not_asked", error=type(error).__name__)
-            return {}
+    def _find_route(self, channel: Channel) -> ForgeRoute | None:
+        project = str(channel.read_record(records.PROJECT).get("name"))
+        if project not in self._plan.forges:
+            return None
+        branch = read_lineage(channel).read_holding(project).branch
+        return conversations.build_route(self._plan.forges[project], self._agent, channel, branch)
+
+    async def _ask(
+        self, route: ForgeRoute | None, questions: Mapping[str, Sequence[str]]
+    ) -> dict[str, Finding]:
+        return await self._lookups.ask(route, questions, wants_checks=True) if route else {}
+
+
+def _ends_with_agents_text(result: RunResult) -> bool:
+    """Whether a message is posted whose last line the agent could choose."""
+    if result.outcome not in (RunOutcome.COMPLETED, RunOutcome.FAILED):
+        return False
+    text = result.reply.decode(errors="replace").strip()
+    return bool(text) and not is_quiet_word(text)
+
+
+def _list_questions(entries: Sequence[journal.Entry]) -> dict[str, list[str]]:
+    """Return the branches that a line shows, each with the commits that its pushes replaced."""
+    branches = push_texts.list_branches(entries)[: push_texts.BRANCHES_SHOWN_MAX]
+    questions: dict[str, list[str]] = {branch: [] for branch in branches}
+    for entry in entries:
+        if entry.step is journal.Step.REPLACING and entry.branch in questions:
+            questions[entry.branch].append(entry.commit)
+    return questions
 
 
 def _append_line(result: RunResult, line: str) -> RunResult:

@@ -5,6 +5,8 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from corral.runner.forge.journal import Entry, Step
+from corral.runner.forge.status import Status
+from corral.runner.forge.status_texts import describe_status
 
 BRANCHES_SHOWN_MAX: Final = 3
 NAME_MAX_CHARS: Final = 80
@@ -13,12 +15,10 @@ _PUSH_STEPS: Final = (Step.PUSHING, Step.PUSHED, Step.PUSH_FAILED, Step.PUSH_REF
 
 
 class Finding(NamedTuple):
-    """What the server has for one branch. A field is empty if it has no such thing."""
+    """What the server has for one branch. The status has no commit if there is no such branch."""
 
-    commit: str
-    pull_url: str = ""
-    pull_state: str = ""
-    pull_commit: str = ""
+    status: Status
+    dropped: str = ""  # somebody else's commit, which the branch has lost through a push
 
 
 def list_branches(entries: Sequence[Entry]) -> list[str]:
@@ -38,26 +38,38 @@ def describe_entries(entries: Sequence[Entry], findings: Mapping[str, Finding]) 
     branches = list_branches(entries)
     for branch in branches[:BRANCHES_SHOWN_MAX]:
         own = [entry for entry in entries if entry.branch == branch]
-        push = next((entry for entry in reversed(own) if entry.commit), None)
+        push = next((entry for entry in reversed(own) if entry.step in _PUSH_STEPS), None)
         finding = findings.get(branch)
-        sentences.append(_describe_branch(_format_branch(branch), push, finding))
-        sentences.append(_describe_pull(push, finding) if finding else _recall_pull(own))
+        status = finding.status if finding else None
+        sentences.append(_describe_branch(format_branch(branch), push, status))
+        sentences += _list_losses(own, finding)
+        sentences.append(_describe_pull(push, status) if status else _recall_pull(own))
     if hidden := branches[BRANCHES_SHOWN_MAX:]:
         sentences.append(f"Further branches: {len(hidden)}.")
     return " ".join(sentences)
 
 
-def _describe_branch(name: str, push: Entry | None, finding: Finding | None) -> str:
+def describe_standing(findings: Mapping[str, Finding]) -> str:
+    """Return the line of a message without a push, which has each open pull request's status."""
+    sentences = ["No new push."]
+    for branch, finding in findings.items():
+        if finding.status.is_open:
+            sentences.append(_describe_branch(format_branch(branch), None, finding.status))
+            sentences.append(_describe_pull(None, finding.status))
+    return " ".join(sentences)
+
+
+def _describe_branch(name: str, push: Entry | None, status: Status | None) -> str:
     state = ""
-    if finding and finding.commit:
-        state = f"The server has {name} at `{finding.commit[:7]}`."
-    elif finding:
+    if status and status.commit:
+        state = f"The server has {name} at `{status.commit[:7]}`."
+    elif status:
         state = f"The server has no branch {name}."
     if push is None:
         return state or f"No push of {name}."
     commit = push.commit if push.commit.strip("0") else ""
     # After a cut, git sends a push again, and that fails if the first one has arrived.
-    if push.step is Step.PUSHED or (finding and finding.commit == commit):
+    if push.step is Step.PUSHED or (status and status.commit == commit):
         return f"Pushed {name} at `{commit[:7]}`." if commit else f"Deleted {name}."
     if push.step is not Step.PUSHING:
         return f"The last push failed. {state}" if state else f"The last push of {name} failed."
@@ -66,30 +78,41 @@ def _describe_branch(name: str, push: Entry | None, finding: Finding | None) -> 
     return f"The result of the last push of {name} is unknown."
 
 
-def _describe_pull(push: Entry | None, finding: Finding) -> str:
-    if not finding.pull_url:
+def _describe_pull(push: Entry | None, status: Status) -> str:
+    pull = status.pull
+    if pull is None:
         return "It has no pull request."
-    link = _format_link(finding.pull_url)
-    if finding.pull_state == "open":
-        return f"Pull request: {link}"
-    has_arrived = push is not None and push.commit == finding.commit
-    if has_arrived and finding.commit != finding.pull_commit:
-        return f"That came after its pull request was {finding.pull_state}: {link}"
-    return f"Its pull request is {finding.pull_state}: {link}"
+    link = format_link(pull.url)
+    if pull.state == "open":
+        return f"{describe_status(status)} Pull request: {link}"
+    has_arrived = push is not None and push.commit == status.commit
+    if has_arrived and status.commit != pull.head:
+        return f"That came after its pull request was {pull.state}: {link}"
+    return f"Its pull request is {pull.state}: {link}"
+
+
+def _list_losses(entries: Sequence[Entry], finding: Finding | None) -> list[str]:
+    sentences = []
+    if finding and finding.dropped:
+        commit = finding.dropped[:7]
+        sentences.append(f"That dropped or rewrote somebody else's commit `{commit}`.")
+    if any(entry.step is Step.RETITLED for entry in entries):
+        sentences.append("The pull request's title was replaced.")
+    return sentences
 
 
 def _recall_pull(entries: Sequence[Entry]) -> str:
     if url := next((entry.url for entry in reversed(entries) if entry.url), ""):
-        return f"The server could not be asked. Pull request: {_format_link(url)}"
+        return f"The server could not be asked. Pull request: {format_link(url)}"
     return "The server could not be asked, so its pull request is unknown."
 
 
-def _format_branch(branch: str) -> str:
+def format_branch(branch: str) -> str:
     """The agent chooses the end of the name, which as code becomes neither a link nor markup."""
     if len(branch) > NAME_MAX_CHARS:
         branch = f"{branch[:NAME_MAX_CHARS]}…"
     return "`" + branch.replace("`", "'") + "`"
 
 
-def _format_link(url: str) -> str:
+def format_link(url: str) -> str:
     return quote(url, safe=":/%[]", errors="replace")[:URL_MAX_CHARS]

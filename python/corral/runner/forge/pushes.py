@@ -5,11 +5,11 @@ gitprotocol-pack(5) has the format.
 
 import contextlib
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from corral.runner.forge.routes import ForgeRoute, owns_branch
+from corral.runner.forge.routes import owns_branch
 
 HEADS: Final = "refs/heads/"
 FLUSH: Final = b"0000"
@@ -17,7 +17,7 @@ COMMANDS_MAX_BYTES: Final = 1024 * 1024
 BRANCHES_MAX: Final = 20
 UNPARSED: Final = "this push cannot be parsed"
 _ID: Final = "(?:[0-9a-f]{40}|[0-9a-f]{64})"
-_COMMAND: Final = re.compile(rf"{_ID} ({_ID}) ([^\0- ]{{1,4096}})")
+_COMMAND: Final = re.compile(rf"({_ID}) ({_ID}) ([^\0- ]{{1,4096}})")
 _SHALLOW: Final = re.compile(f"shallow {_ID}")
 _CAPABILITY: Final = re.compile(
     r"report-status(-v2)?|side-band-64k|quiet|atomic|ofs-delta|delete-refs"
@@ -31,6 +31,7 @@ class Push:
 
     head: bytearray = field(default_factory=bytearray)
     commits: dict[str, str] = field(default_factory=dict)  # by ref
+    replaced: dict[str, str] = field(default_factory=dict)  # those that the refs have now, if any
     capabilities: list[str] = field(default_factory=list)
     is_parsed: bool = True
 
@@ -46,10 +47,13 @@ class Push:
             self.capabilities = [word for word in capabilities.split(" ") if word]
             line = text
         command = _COMMAND.fullmatch(line)
-        if command is None or command[2] in self.commits:
+        if command is None or command[3] in self.commits:
             self.is_parsed = False
-        else:
-            self.commits[command[2]] = command[1]
+            return
+        old, new, ref = command.groups()
+        self.commits[ref] = new
+        if old.strip("0"):
+            self.replaced[ref] = old
 
 
 async def read_push(read: Callable[[int], Awaitable[bytes]]) -> Push:
@@ -72,16 +76,15 @@ async def read_push(read: Callable[[int], Awaitable[bytes]]) -> Push:
     return push
 
 
-def find_objection(route: ForgeRoute, push: Push) -> str:
-    """Return why the whole push is refused, or nothing."""
+def find_objection(stems: Sequence[str], push: Push) -> str:
+    """Return why the whole push is refused, or nothing. The first stem is the conversation's."""
     if "push-options" in push.capabilities:  # with which GitLab can merge
         return "push options are not allowed"
     if not (push.is_parsed and push.commits and all(map(_CAPABILITY.fullmatch, push.capabilities))):
         return UNPARSED
     for ref in push.commits:
-        if not (ref.startswith(HEADS) and owns_branch(route, ref.removeprefix(HEADS))):
-            own = route["branch"]
-            return f"this conversation may push only the branches {own} and {own}-*"
+        if not (ref.startswith(HEADS) and owns_branch(stems, ref.removeprefix(HEADS))):
+            return _explain_rights(stems, ref)
     if len(push.commits) > BRANCHES_MAX:
         return f"one push may have at most {BRANCHES_MAX} branches"
     return ""
@@ -106,6 +109,18 @@ def parse_report(push: Push, response: bytes) -> dict[str, bool]:
             case ["ok" | "ng" as verdict, ref, *_] if ref in push.commits:
                 accepted[ref] = verdict == "ok"
     return accepted
+
+
+def _explain_rights(stems: Sequence[str], ref: str) -> str:
+    own = stems[0]
+    reason = f"this conversation may push only the branches {own} and {own}-*"
+    if set(stems) != {own}:
+        reason += ", and those of its chats' other conversations"
+    if ref.startswith(HEADS):
+        reason += (
+            f". To build on this branch, push to {own}-NAME and run `cowboy pr open --base BRANCH`"
+        )
+    return reason
 
 
 def _parse_size(prefix: bytes) -> int:

@@ -2,6 +2,7 @@
 
 import base64
 import re
+from collections.abc import Collection
 from typing import Final
 
 from corral.runner.protocol.forge_route import URL_VARIABLE, ForgeRoute
@@ -12,12 +13,20 @@ BRANCH_MAX_CHARS: Final = 200
 _INVALID_IN_BRANCH: Final = re.compile(r"[ ~^:?*\[\\]|\.\.|@\{|/[./]|[./]\Z")
 
 
-def owns_branch(route: ForgeRoute, name: str) -> bool:
-    """Whether this is a valid name of one of the conversation's branches, without `refs/heads/`."""
-    if len(name) > BRANCH_MAX_CHARS or not name.isprintable() or _INVALID_IN_BRANCH.search(name):
+def is_branch_name(name: str) -> bool:
+    """Whether this is a valid name, without `refs/heads/`."""
+    if not 0 < len(name) <= BRANCH_MAX_CHARS:
         return False
-    own = route["branch"]
-    return bool(own) and (name == own or name.startswith(f"{own}-"))
+    return name.isprintable() and not _INVALID_IN_BRANCH.search(name)
+
+
+def find_stem(branch: str) -> str:
+    """Return `corral/ID` for that branch and for `corral/ID-…`."""
+    return branch.partition("-")[0]
+
+
+def owns_branch(stems: Collection[str], name: str) -> bool:
+    return is_branch_name(name) and find_stem(name) in filter(None, stems)
 
 
 def format_git_authorization(route: ForgeRoute) -> str:

@@ -75,6 +75,11 @@ class Lineage:
         self._first.remove_records(records.name_merge(project))
 
 
+def read_lineage(channel: Channel) -> Lineage:
+    """Return the lineage of a conversation that has entered a project."""
+    return Lineage(channel, _read_first(channel))
+
+
 def name_branch(channel: Channel) -> str:
     return f"corral/{channel.directory.name[:8]}"
 

@@ -62,7 +62,7 @@ class Projects:
     def __init__(self, plan: AcpPlan, checkouts: Checkouts, agent: str = "") -> None:
         self.git = checkouts.git
         self.script_failures = ScriptFailures(plan.projects)
-        self._agent = agent
+        self.agent = agent
         self._plan = plan
         self._checkouts = checkouts
 
@@ -76,7 +76,7 @@ class Projects:
     def locate(self, channel: Channel, request: PrepareRequest) -> Location:
         """Return where this request runs."""
         order = request.order
-        first = find_first_session(self._agent, channel, request)
+        first = find_first_session(self.agent, channel, request)
         lineage = Lineage(channel, first)
         name = self.find_name(order.project)
         if name is None:

@@ -24,6 +24,8 @@ class ForgeRoute(TypedDict):
     branch: str  # `corral/ID`; without one, it can only fetch
     base: str  # empty for the server's default branch
     journal: str  # a file
+    home: NotRequired[str]  # with a `branch`: the folder of `forge.home_branches`
+    chat_mark: NotRequired[str]  # likewise: a file that exists once it has served a person's chat
     secrets: list[str]  # to keep out of a pull request's text
     remotes: NotRequired[list[str]]  # the URLs by which a clone may know the repository
     upstreams: NotRequired[dict[str, Upstream]]  # by `base`; read it with `find_upstream`

@@ -35,6 +35,14 @@ class Channel:
         self.directory = root / session_uuid(session)
         self._session_file = self.locate_record(records.SESSION)
 
+    @classmethod
+    def of_record(cls, path: Path) -> "Channel":
+        """Return the channel that has this record. Its session is unknown."""
+        channel = cls(path.parent, "")
+        channel.directory = path.with_suffix("")
+        channel._session_file = channel.locate_record(records.SESSION)
+        return channel
+
     def create(self) -> None:
         make_private(self.directory)
 

@@ -83,10 +83,11 @@ LENT: Final = Record[SessionId]("lent")  # to a terminal
 HOME: Final = Record[Name]("home")
 FORGE_JOURNAL: Final = Record[str]("forge-journal")  # see `forge.journal`
 FORGE_CLAIMS: Final = Record[Claims]("forge-claims")  # see `forge.push_reports`
+SERVES_CHAT: Final = Record[dict[str, None]]("serves-chat")  # see `forge.home_branches`
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
-    *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE),
+    *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE, SERVES_CHAT),
 )
 
 STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction

@@ -1,0 +1,106 @@
+"""What `cowboy pr show` and `cowboy issue show` print of a description and its comments. No I/O."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from corral.core.errors import UsageError
+from corral.runner.forge.facts import Comment, Issue, Pull
+from corral.runner.forge.quoting import Page, Passage, divide_pages, quote_label, quote_lines
+from corral.runner.forge.routes import ForgeRoute
+from corral.runner.forge.visible_text import remove_hidden
+
+SHORT_DESCRIPTION_CHARS: Final = 2000  # a longer one follows a pull request's reviews
+_RIGHTS: Final = {
+    True: "who may write the repository",
+    False: "who may not write the repository",
+    None: "who is not known to have write access",
+}
+
+
+class Discussion:
+    """An issue's or pull request's description and comments, in pages."""
+
+    def __init__(
+        self,
+        route: ForgeRoute,
+        subject: Issue | Pull,
+        comments: Sequence[Comment],
+        writers: Mapping[str, bool | None],
+    ) -> None:
+        self._route = route
+        self._subject = subject
+        self._writers = writers
+        self._comments = sorted(comments, key=lambda comment: comment.time)
+        self.pages: list[Page] = divide_pages(self._list_passages())
+
+    def format_page(self, number: int) -> str:
+        """Raises `UsageError` if there is no such page."""
+        count = len(self.pages)
+        if number > count:
+            raise UsageError(f"there is no page {number}; the last one is {count}")
+        lines = [f"Comments: {len(self._comments) or 'none'}.", *self.pages[number - 1].lines]
+        if number < count:
+            group = "pr" if isinstance(self._subject, Pull) else "issue"
+            command = f"cowboy {group} show {self._subject.number} --page {number + 1}"
+            lines.append(f"Page {number} of {count}. `{command}` prints the next.")
+        elif count > 1:
+            lines.append(f"Page {number} of {count}.")
+        return "\n".join(lines)
+
+    def _list_passages(self) -> list[Passage]:
+        description = self._quote_description()
+        if isinstance(self._subject, Issue):
+            return [description, *map(self._quote_comment, self._comments)]
+        reviews, others = _order_comments(self._comments)
+        first = list(map(self._quote_comment, reviews))
+        if sum(map(len, description.lines)) <= SHORT_DESCRIPTION_CHARS:
+            first.insert(0, description)
+        else:
+            first.append(description)
+        return [*first, *map(self._quote_comment, others)]
+
+    def _quote_description(self) -> Passage:
+        subject = self._subject
+        rights = _RIGHTS[self._writers.get(subject.author)]
+        return Passage(
+            heading=f"The title and description, by somebody {rights}:",
+            label=quote_label(self._route, f"@{subject.author}: {subject.title}"),
+            lines=quote_lines(self._route, remove_hidden(subject.body)),
+        )
+
+    def _quote_comment(self, comment: Comment) -> Passage:
+        kind = f"A review ({comment.verdict})" if comment.verdict else "A comment"
+        author = "a bot" if comment.is_bot else "somebody"
+        heading = f"{kind} by {author} {_RIGHTS[self._writers.get(comment.author)]}"
+        if comment.is_resolved:
+            heading += "; resolved"
+        if comment.is_outdated:
+            heading += "; outdated"
+        return Passage(
+            heading=f"{heading}:",
+            label=quote_label(self._route, f"@{comment.author} {comment.time} {comment.place}"),
+            lines=quote_lines(self._route, remove_hidden(comment.text)),
+            key=comment.id,
+        )
+
+
+def _order_comments(comments: Sequence[Comment]) -> tuple[list[Comment], list[Comment]]:
+    """Return the reviews and open threads, and then the rest. Each part has its newest first."""
+    threads: dict[str, list[Comment]] = {}
+    for comment in comments:
+        threads.setdefault(comment.thread or comment.id, []).append(comment)
+    reviews: list[Comment] = []
+    inline: list[Comment] = []
+    plain: list[Comment] = []
+    resolved: list[Comment] = []
+    for thread in sorted(threads.values(), key=lambda thread: thread[-1].time, reverse=True):
+        first = thread[0]
+        if first.is_resolved:
+            resolved += thread
+        elif first.verdict:
+            reviews += thread
+        elif first.place:
+            inline += thread
+        else:
+            plain += thread
+    return reviews + inline, plain + resolved

@@ -1,0 +1,49 @@
+"""Word a status for the agent and for the chat. No I/O, and no text from the forge."""
+
+from corral.runner.forge.status import Checks, Status
+
+
+def describe_status(status: Status) -> str:
+    """A conflict comes first: it keeps most checks from starting, so the others prove little."""
+    sentences = []
+    if status.has_conflict:
+        sentences.append("It conflicts with its base.")
+    sentences.append(_describe_checks(status))
+    if status.has_conflict is None:
+        sentences.append("The forge has not yet said whether it conflicts with its base.")
+    if status.is_ours is False:
+        sentences.append(f"Somebody else has pushed its latest commit, `{status.commit[:7]}`.")
+    return " ".join(sentences)
+
+
+def _describe_checks(status: Status) -> str:
+    if status.checks is Checks.UNKNOWN:
+        return "The checks are unknown."
+    if status.checks is Checks.NONE:
+        return "No check has run." if status.check_count else "The commit has no checks."
+    if status.checks is Checks.PASSED:
+        return _describe_success(status)
+    sentences = []
+    if status.failed:
+        sentences.append(_count_checks(status.failed, "has failed", "have failed"))
+    if status.cancelled:
+        sentences.append(_count_checks(status.cancelled, "was cancelled", "were cancelled"))
+    if status.running:
+        sentences.append(_count_checks(status.running, "is still pending", "are still pending"))
+    if status.waiting:
+        sentences.append(_count_checks(status.waiting, "waits for a person", "wait for a person"))
+    return " ".join(sentences)
+
+
+def _describe_success(status: Status) -> str:
+    if status.has_conflict:
+        return "Most checks do not run until that is resolved."
+    if status.caveat:
+        return "The checks have passed, as far as the token sees them."
+    return "The checks have passed."
+
+
+def _count_checks(names: tuple[str, ...], singular: str, plural: str) -> str:
+    if len(names) == 1:
+        return f"A check {singular}."
+    return f"{len(names)} checks {plural}."
