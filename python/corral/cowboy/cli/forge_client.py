@@ -20,10 +20,10 @@ class OutageError(UnavailableError):
 
 
 def describe_subject(reference: str | None = None) -> dict[str, Any]:
-    """Return the number or link, or else the clone's branch and commit, and where that is pushed."""
+    """Return the number or link, or else the clone's branch and commit, and where that is."""
     if not os.environ.get(URL_VARIABLE):
         raise UsageError(
-            "this command works only in an isolated agent's conversation, in a project with a token",
+            "this works only in an isolated agent's conversation, in a project with a token",
             hint="the operator sets the project's token_env, or --project-token",
         )
     if reference:
