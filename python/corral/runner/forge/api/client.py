@@ -38,9 +38,17 @@ class ForgeError(UnavailableError):
         is_outage = not self.status or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
         return is_outage or self.status == HTTPStatus.TOO_MANY_REQUESTS
 
+    @property
+    def is_refusal(self) -> bool:
+        """Whether the forge refuses this one call, though it accepts the token."""
+        return not self.is_temporary and self.status != HTTPStatus.UNAUTHORIZED
+
 
 class Client:
-    """Sends the token only to paths below `root`, never to a URL from a response."""
+    """A client of the API at `root`. It never sends the token to a URL from a response.
+
+    A path is below `root`, unless it is a whole URL. `requests` counts those that had the token.
+    """
 
     def __init__(
         self, http: aiohttp.ClientSession, route: ForgeRoute, root: str, scopes: str
@@ -49,6 +57,7 @@ class Client:
         self._route = route
         self._root = root
         self._scopes = scopes
+        self.requests = 0
 
     async def call(self, method: str, path: str, body: object = None, **query: object) -> Any:
         async with self._request(method, path, query, body) as response:
@@ -60,6 +69,15 @@ class Client:
             return await self.call("GET", path, **query)
         except ForgeError as error:
             if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            return None
+
+    async def read_if_allowed(self, path: str, **query: object) -> Any:
+        """Return None if the path does not exist, or if this token may not read it."""
+        try:
+            return await self.call("GET", path, **query)
+        except ForgeError as error:
+            if not error.is_refusal:
                 raise
             return None
 
@@ -85,14 +103,23 @@ class Client:
             if "Location" not in response.headers:
                 raise self._explain(response, await _read_end(response))
             url = URL(urljoin(str(response.url), response.headers["Location"]), encoded=True)
+        try:
             async with self._http.get(url, raise_for_status=True) as stored:
                 return await _read_end(stored)
+        except (aiohttp.ClientError, OSError, ValueError):
+            host = printable(url.host or "")
+            message = f"could not download the log from {host}"
+            hint = f"if a proxy or firewall limits the runner's hosts, allow {host}"
+            raise ForgeError(message, hint=hint) from None
 
     @contextlib.asynccontextmanager
     async def _request(
         self, method: str, path: str, query: Mapping[str, object], body: object = None
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        url = URL(f"{self._root}{path}?{urlencode(query)}", encoded=True)
+        if not path.startswith(("http://", "https://")):
+            path = self._root + path
+        url = URL(f"{path}?{urlencode(query, doseq=True)}", encoded=True)
+        self.requests += 1
         headers = {"Authorization": f"Bearer {self._route['token']}", "User-Agent": "Corral"}
         try:
             async with self._http.request(

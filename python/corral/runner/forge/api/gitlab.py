@@ -1,58 +1,124 @@
 """GitLab, whose pull requests are called merge requests."""
 
 import re
+from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
 
-from corral.runner.forge.api.base import Check, Comment, Forge, Pull, keep_latest
-from corral.runner.forge.api.client import ForgeError
+import aiohttp
 
-_ENDED: Final = ("success", "failed", "canceled", "skipped")
+from corral.runner.forge.api import gitlab_checks, gitlab_notes
+from corral.runner.forge.api.base import (
+    DELETED_USER,
+    Forge,
+    format_time,
+    keep_latest,
+    sort_comments,
+)
+from corral.runner.forge.api.client import ForgeError
+from corral.runner.forge.facts import Check, CheckState, Comment, Issue, Pull, Verdict
+from corral.runner.forge.routes import ForgeRoute
+
+DEVELOPER_LEVEL: Final = 30
+CHILD_DEPTH_MAX: Final = 2  # GitLab's own limit
+_COMPARING: Final = ("unchecked", "checking", "preparing", "cannot_be_merged_recheck")
 # Also in code blocks, because versions disagree on where those end. A path is no action.
 _QUICK_ACTION: Final = re.compile(r"^([^\S\n]*)(?=/\w+(?![\w/.]))", re.MULTILINE)
 
 
 class GitLab(Forge):
+    """A project on GitLab."""
+
     scopes = "the scope api and the role Developer"
+    issue_scope = "the scope api, or read access to work items"
     pulls_path = "/merge_requests"
     branches_path = "/repository/branches"
+
+    def __init__(self, http: aiohttp.ClientSession, route: ForgeRoute) -> None:
+        super().__init__(http, route)
+        self._root = f"{route['url']}/api/v4"
+        self._bots: dict[str, bool] = {}
 
     def locate_api(self) -> str:
         return f"{self.route['url']}/api/v4/projects/{quote(self.route['repository'], safe='')}"
 
+    async def _request_own_login(self) -> str:
+        user = await self.client.read_if_allowed(f"{self._root}/user")
+        return str(user["username"]) if user else ""
+
+    async def _request_may_write(self, login: str) -> bool | None:
+        try:
+            members = await self.client.read_pages("/members/all", query=login)
+        except ForgeError as error:
+            if not error.is_refusal:
+                raise
+            return None
+        return any(
+            member["username"].lower() == login.lower()
+            and member["access_level"] >= DEVELOPER_LEVEL
+            and member["state"] == "active"
+            and member.get("membership_state", "active") == "active"
+            for member in members
+        )
+
     async def list_pulls(self, branch: str) -> list[Pull]:
         items = await self.client.read_pages(self.pulls_path, state="all", source_branch=branch)
-        own = [item for item in items if item["source_project_id"] == item["target_project_id"]]
-        return [_parse_pull(item) for item in own if item["source_branch"] == branch]
+        pulls = map(_parse_pull, items)
+        return [pull for pull in pulls if pull.branch == branch and not pull.is_fork]
 
-    async def create_pull(self, branch: str, title: str, body: str, *, is_draft: bool) -> Pull:
+    async def list_open_pulls(self) -> list[Pull]:
+        return list(map(_parse_pull, await self.client.read_pages(self.pulls_path, state="opened")))
+
+    async def read_pull(self, number: int) -> Pull | None:
+        item = await self.client.find(f"/merge_requests/{number}")
+        if item is None:
+            await self.read_repository()  # a hidden project also gives 404
+            return None
+        pull = _parse_pull(item)
+        if pull.state == "open":
+            merges_itself = bool(item.get("merge_when_pipeline_succeeds"))
+            return pull._replace(has_conflict=_parse_conflict(item), merges_itself=merges_itself)
+        user = item.get("merge_user" if pull.state == "merged" else "closed_by") or {}
+        return pull._replace(ended_by=user.get("username", ""))
+
+    async def create_pull(
+        self, branch: str, base: str, title: str, body: str, *, is_draft: bool
+    ) -> Pull:
         fields = _format_text(title, body, is_draft=is_draft)
-        fields |= {"source_branch": branch, "target_branch": await self.read_base()}
+        fields |= {"source_branch": branch, "target_branch": base}
         return _parse_pull(await self.client.call("POST", self.pulls_path, fields))
 
-    async def update_pull(self, pull: Pull, title: str, body: str | None) -> Pull:
+    async def update_pull(self, pull: Pull, title: str, body: str | None, base: str) -> Pull:
         fields = _format_text(title, body, is_draft=pull.is_draft)
+        if base and base != pull.base:
+            fields["target_branch"] = base
         return _parse_pull(await self.client.call("PUT", f"/merge_requests/{pull.number}", fields))
 
-    async def list_checks(self, branch: str, commit: str) -> list[Check]:
-        """A pipeline's status decides whether it has ended: some of its jobs may never start."""
+    async def has_ancestor(self, commit: str, ancestor: str) -> bool | None:
+        if commit == ancestor:
+            return True
+        refs = {"refs[]": [commit, ancestor]}
+        common = await self.client.read_if_allowed("/repository/merge_base", **refs)
+        return None if common is None else bool(common["id"] == ancestor)
+
+    async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]:
         checks = []
-        for pipeline in await self._list_pipelines(branch, commit):
-            status = pipeline["status"]
-            checks.append(Check(f"pipeline {pipeline['ref']}", status, status not in _ENDED))
-            path = f"/repository/commits/{pipeline['sha']}/statuses"  # jobs and external checks
-            jobs = await self.client.read_pages(path, pipeline_id=pipeline["id"])
-            checks += map(_parse_job, keep_latest(jobs, "name"))
+        pipelines = await self._list_pipelines(commit, pull)
+        for pipeline in pipelines:
+            found = await self._list_pipeline(pipeline)
+            if gitlab_checks.is_superseded(pipeline, pipelines):
+                found = [check._replace(state=CheckState.SUPERSEDED) for check in found]
+            checks += found
         return checks
 
-    async def _list_pipelines(self, branch: str, commit: str) -> list[Any]:
+    async def _list_pipelines(self, commit: str, pull: Pull | None) -> list[Any]:
         try:
             pipelines = await self.client.read_pages("/pipelines", sha=commit)
         except ForgeError as error:
-            if error.is_temporary or (await self.client.call("GET", "")).get("jobs_enabled", True):
+            if error.is_temporary or (await self.read_repository()).get("jobs_enabled", True):
                 raise
             return []
-        if pull := await self.find_pull(branch):
+        if pull:
             details = await self.client.call("GET", f"/merge_requests/{pull.number}")
             head = details.get("head_pipeline")
             # A pipeline for merged results runs on a merge of the commit into the base.
@@ -60,14 +126,93 @@ class GitLab(Forge):
                 merge = await self.client.call("GET", f"/repository/commits/{head['sha']}")
                 if commit in merge["parent_ids"]:
                     pipelines.append(head)
-        return keep_latest(pipelines, "ref", "source")
+        cancelled = [pipeline for pipeline in pipelines if pipeline["status"] == "canceled"]
+        others = [pipeline for pipeline in pipelines if pipeline["status"] != "canceled"]
+        return keep_latest(others, "ref", "source") + keep_latest(cancelled, "ref", "source")
+
+    async def _list_pipeline(self, pipeline: Any, depth: int = 0) -> list[Check]:
+        """A commit's statuses have external checks too, but not the jobs of child pipelines."""
+        path = f"/pipelines/{pipeline['id']}"
+        if depth:
+            jobs = await self.client.read_pages(f"{path}/jobs")
+        else:
+            statuses = f"/repository/commits/{pipeline['sha']}/statuses"
+            jobs = await self.client.read_pages(statuses, pipeline_id=pipeline["id"])
+        triggers = keep_latest(await self.client.read_pages(f"{path}/bridges"), "name")
+        names = {trigger["name"] for trigger in triggers}
+        jobs = [job for job in keep_latest(jobs, "name") if job["name"] not in names]
+        checks = [gitlab_checks.parse_job(job, has_log=True) for job in jobs]
+        for trigger in triggers:
+            child = trigger.get("downstream_pipeline")
+            found = []
+            if child and child["project_id"] == pipeline["project_id"] and depth < CHILD_DEPTH_MAX:
+                found = await self._list_pipeline(child, depth + 1)
+            checks += gitlab_checks.parse_trigger(trigger, found)
+        return gitlab_checks.parse_pipeline(pipeline, checks)
 
     async def read_log(self, commit: str, job: str) -> str:
-        return await self.client.read_log(f"/jobs/{job}/trace")
+        try:
+            return await self.client.read_log(f"/jobs/{job}/trace")
+        except ForgeError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            return ""  # an external check
 
     async def list_comments(self, pull: Pull) -> list[Comment]:
-        notes = await self.client.read_pages(f"/merge_requests/{pull.number}/notes")
-        return [_parse_note(note) for note in notes if not note["system"]]
+        """Only the verdicts that stand are listed: GitLab keeps no withdrawn ones."""
+        path = f"/merge_requests/{pull.number}"
+        discussions = await self.client.read_pages(f"{path}/discussions")
+        approvals = await self.client.read_if_allowed(f"{path}/approvals") or {}
+        reviewers = await self.client.read_if_allowed(f"{path}/reviewers", per_page=100) or []
+        verdicts = [(item, Verdict.APPROVED) for item in approvals.get("approved_by", [])]
+        for item in reviewers:
+            if item["state"] == "requested_changes":
+                verdicts.append((item, Verdict.CHANGES_REQUESTED))
+        notes = sort_comments(gitlab_notes.parse_discussions(discussions, pull.head))
+        comments = gitlab_notes.group_reviews(notes)
+        for item, verdict in verdicts:
+            time = item.get("approved_at") or item.get("created_at") or pull.updated
+            comments.append(gitlab_notes.parse_verdict(item["user"], verdict, time, discussions))
+        users = _list_authors(discussions) + [item["user"] for item, _ in verdicts]
+        return await self._mark_bots(comments, users)
+
+    async def read_issue(self, number: int) -> Issue | None:
+        item = await self._read_issues(f"/issues/{number}")
+        if item is None:
+            await self.read_repository()  # a hidden project also gives 404
+            return None
+        if item["confidential"]:
+            return None
+        return Issue(
+            number=int(item["iid"]),
+            url=item["web_url"],
+            state="closed" if item["state"] == "closed" else "open",
+            title=item["title"],
+            body=item["description"] or "",
+            author=_parse_author(item),
+        )
+
+    async def list_issue_comments(self, issue: Issue) -> list[Comment]:
+        discussions = await self.client.read_pages(f"/issues/{issue.number}/discussions")
+        comments = gitlab_notes.parse_discussions(discussions)
+        return await self._mark_bots(comments, _list_authors(discussions))
+
+    async def _mark_bots(self, comments: list[Comment], users: list[Any]) -> list[Comment]:
+        """Only a user's profile says that it is a bot. The names of tokens' accounts do too."""
+        for user in users:
+            login = user["username"]
+            if login not in self._bots:
+                is_bot = bool(re.match(r"(project|group)_\d+_bot", login))
+                if not is_bot:
+                    profile = await self.client.read_if_allowed(f"{self._root}/users/{user['id']}")
+                    is_bot = bool(profile and profile.get("bot"))
+                self._bots[login] = is_bot
+        return sort_comments([c._replace(is_bot=self._bots[c.author]) for c in comments])
+
+
+def _list_authors(discussions: list[Any]) -> list[Any]:
+    notes = (note for discussion in discussions for note in discussion["notes"])
+    return [note["author"] for note in notes if gitlab_notes.is_shown(note)]
 
 
 def _format_text(title: str, body: str | None, *, is_draft: bool) -> dict[str, str]:
@@ -79,6 +224,10 @@ def _format_text(title: str, body: str | None, *, is_draft: bool) -> dict[str, s
     return {"title": title, "description": _QUICK_ACTION.sub(r"\1\\", body.replace("\r", ""))}
 
 
+def _parse_author(item: Any) -> str:
+    return str(item["author"]["username"]) if item["author"] else DELETED_USER
+
+
 def _parse_pull(item: Any) -> Pull:
     return Pull(
         number=int(item["iid"]),
@@ -87,23 +236,20 @@ def _parse_pull(item: Any) -> Pull:
         head=item["sha"] or "",
         base=item["target_branch"],
         is_draft=bool(item.get("draft")),
+        branch=item["source_branch"],
+        title=item["title"],
+        body=item["description"] or "",
+        author=_parse_author(item),
+        is_fork=item["source_project_id"] != item["target_project_id"],
+        updated=format_time(item["updated_at"]),
     )
 
 
-def _parse_job(job: Any) -> Check:
-    return Check(
-        name=job["name"],
-        status=job["status"],
-        is_pending=job["status"] in ("pending", "running"),
-        job=str(job["id"]),
-        detail=job.get("description") or "",
-        is_optional=job["allow_failure"] or job["status"] not in _ENDED,
-    )
-
-
-def _parse_note(note: Any) -> Comment:
-    position = note.get("position") or {}
-    subject = position.get("new_path", "")
-    if line := position.get("new_line") or position.get("old_line"):
-        subject += f":{line}"
-    return Comment(note["created_at"], note["author"]["username"], subject, note["body"])
+def _parse_conflict(item: Any) -> bool | None:
+    """`has_conflicts` is also true for a branch that is missing or has no commits."""
+    detailed = item.get("detailed_merge_status")
+    if item.get("merge_status") in _COMPARING or detailed in _COMPARING:
+        return None
+    if detailed == "commits_status":
+        return False
+    return detailed == "conflict" or bool(item.get("has_conflicts"))
