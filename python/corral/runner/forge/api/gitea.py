@@ -282,7 +282,7 @@ def _relate_job(check: Check, checks: list[Check]) -> Check:
             return check._replace(state=CheckState.WAITING)
     if check.state == CheckState.CANCELLED:
         name = _EVENT.sub("", check.name)
-        twins = [other for other in checks if other.job and _EVENT.sub("", other.name) == name]
+        twins = [other for other in checks if _EVENT.sub("", other.name) == name]
         if any(twin.state not in (CheckState.CANCELLED, CheckState.SKIPPED) for twin in twins):
             return check._replace(state=CheckState.SUPERSEDED)
     return check

@@ -179,12 +179,16 @@ class GitHub(Forge):
         resolved = {node["id"]: node.get("isResolved") for node in nodes}
         unsent = {review["id"] for review in reviews if review["state"] == "PENDING"}
         comments = [parse_comment(i, "comment") for i in plain if i["node_id"] not in hidden]
-        for review in reviews:
-            if review["id"] not in unsent:
-                comments.append(_parse_review(review, is_hidden=review["node_id"] in hidden))
-        for item in inline:
-            if item["node_id"] not in hidden and item["pull_request_review_id"] not in unsent:
-                comments.append(_parse_inline(item, resolved.get(item["node_id"])))
+        comments += [
+            _parse_review(review, is_hidden=review["node_id"] in hidden)
+            for review in reviews
+            if review["id"] not in unsent
+        ]
+        comments += [
+            _parse_inline(item, resolved.get(item["node_id"]))
+            for item in inline
+            if item["node_id"] not in hidden and item["pull_request_review_id"] not in unsent
+        ]
         return sort_comments(comments)
 
     async def read_issue(self, number: int) -> Issue | None:
@@ -225,9 +229,10 @@ class GitHub(Forge):
         """Return fields of an issue or pull request, or none if GraphQL refuses."""
         owner, _, name = self.route["repository"].partition("/")
         declared = "".join(f", ${cursor}: String" for cursor in cursors)
+        selection = f"{kind}(number: $number) {{ {fields} }}"
         query = (
             f"query($owner: String!, $name: String!, $number: Int!{declared}) {{ "
-            f"repository(owner: $owner, name: $name) {{ {kind}(number: $number) {{ {fields} }} }} }}"
+            f"repository(owner: $owner, name: $name) {{ {selection} }} }}"
         )
         variables = {"owner": owner, "name": name, "number": number, **cursors}
         url = f"{self._root.removesuffix('/v3')}/graphql"

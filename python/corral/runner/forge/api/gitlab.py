@@ -165,9 +165,8 @@ class GitLab(Forge):
         approvals = await self.client.read_if_allowed(f"{path}/approvals") or {}
         reviewers = await self.client.read_if_allowed(f"{path}/reviewers", per_page=100) or []
         verdicts = [(item, Verdict.APPROVED) for item in approvals.get("approved_by", [])]
-        for item in reviewers:
-            if item["state"] == "requested_changes":
-                verdicts.append((item, Verdict.CHANGES_REQUESTED))
+        objectors = [item for item in reviewers if item["state"] == "requested_changes"]
+        verdicts += [(item, Verdict.CHANGES_REQUESTED) for item in objectors]
         notes = sort_comments(gitlab_notes.parse_discussions(discussions, pull.head))
         comments = gitlab_notes.group_reviews(notes)
         for item, verdict in verdicts:
