@@ -75,7 +75,7 @@ class Forge(ABC):
 
     async def check_issue_access(self) -> None:
         """Raise if the repository has issues that the token may not read. Changes nothing."""
-        await self._read_issues("/issues", per_page=1, limit=1)
+        await self._read_issues("/issues", **{self.client.size_key: 1})
 
     async def _read_issues(self, path: str, **query: object) -> Any:
         """Return None if the path does not exist, or if issues are turned off."""

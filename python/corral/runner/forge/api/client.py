@@ -57,6 +57,7 @@ class Client:
         self._route = route
         self._root = root
         self._scopes = scopes
+        self.size_key = "limit" if route["kind"] == "gitea" else "per_page"
         self.requests = 0
 
     async def call(self, method: str, path: str, body: object = None, **query: object) -> Any:
@@ -84,9 +85,9 @@ class Client:
     async def read_pages(self, path: str, key: str = "", **query: object) -> list[Any]:
         """Return a whole list. `key` names it where each page is an object."""
         items: list[Any] = []
-        size = "limit" if self._route["kind"] == "gitea" else "per_page"
         for page in range(1, PAGES_MAX + 1):
-            async with self._request("GET", path, {**query, size: 100, "page": page}) as response:
+            paged = {**query, self.size_key: 100, "page": page}
+            async with self._request("GET", path, paged) as response:
                 body = await self._read_json(response)
             added = body[key] if key else body
             items += added or []
