@@ -354,7 +354,7 @@ def test_a_pushed_branch_is_reported_once_and_followed_to_its_merge(release, she
             reply = say("sh pwd")
             assert clone in reply
             assert "was merged" in reply
-            assert LABEL not in reply
+            assert f"{LABEL} No new push." in reply
             assert f"{LABEL} Pushed `{branch}-2`" in push("two")
 
         roll_back(shell, release)

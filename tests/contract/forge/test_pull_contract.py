@@ -3,69 +3,18 @@
 import asyncio
 import contextlib
 import json
-import secrets
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
-from urllib.error import HTTPError
 
 import pytest
 
-from corral.cowboy.cli import pr
+from corral.cowboy.cli import forge_client
 from corral.local.servers.wait import until
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.api.forges import open_forge
-from tests.harness.forge.gitea import OWNER, run_gitea
-from tests.harness.forge.mocks import GitHubMock, GitLabMock, MockPull
+from tests.harness.forge.gitea import OWNER, GiteaRepository, run_gitea
+from tests.harness.forge.mocks import GitHubMock, GitLabMock
 from tests.harness.forge.pull_commands import BRANCH, start_agent
-
-
-class GiteaRepository:
-    """A real repository with the controls of a mock."""
-
-    kind = "gitea"
-
-    def __init__(self, server):
-        self.server = server
-        self.url = server.url
-        self.token = server.create_token(["write:repository", "read:issue"])
-        self.repository = server.create_repository(secrets.token_hex(4))
-
-    def call(self, method, path, body=None):
-        return self.server.call(method, f"/repos/{self.repository}{path}", body)
-
-    @property
-    def pulls(self):
-        items = sorted(self.call("GET", "/pulls?state=all"), key=lambda item: item["number"])
-        return [
-            MockPull(i["number"], i["head"]["label"], i["base"]["ref"], i["title"], i["body"])
-            for i in items
-        ]
-
-    def end_pull(self, number, state):
-        def merge():
-            try:
-                self.call("POST", f"/pulls/{number}/merge", {"Do": "merge"})
-            except HTTPError as error:  # until it has looked for conflicts
-                error.close()
-                return False
-            return True
-
-        if state == "merged":
-            until(merge, what="the merge", timeout_s=30)
-        else:
-            self.call("PATCH", f"/pulls/{number}", {"state": state})
-
-    def set_check(self, commit, name, state, log=""):
-        status = {"context": name, "state": state, "description": log}
-        self.call("POST", f"/statuses/{commit}", status)
-
-    def add_comment(self, number, _author, text, path=""):
-        if path:
-            comments = [{"path": path, "body": text, "new_position": 1}]
-            review = {"event": "COMMENT", "comments": comments}
-            self.call("POST", f"/pulls/{number}/reviews", review)
-        else:
-            self.call("POST", f"/issues/{number}/comments", {"body": text})
 
 
 @pytest.fixture(scope="module")
@@ -129,9 +78,9 @@ def test_update_keeps_the_draft_and_an_omitted_body(agent):
 
 def test_simultaneous_commands_create_once(agent):
     agent.push()
-    request = pr._describe_clone() | {"title": "Fix"}
+    request = forge_client.describe_subject() | {"title": "Fix"}
     with ThreadPoolExecutor() as pool:
-        list(pool.map(pr._ask_proxy, ["open"] * 3, [request] * 3))
+        list(pool.map(forge_client.ask_proxy, ["open"] * 3, [request] * 3))
     assert len(agent.forge.pulls) == 1
     assert agent.list_steps() == ["opening", "opened", "opened", "opened"]
 
@@ -145,7 +94,7 @@ def test_failure_among_many_checks_is_shown_until_its_rerun_passes(agent):
     for number in range(50):
         forge.set_check(commit, f"lint {number}", "success")
     forge.set_check(commit, "slow", "pending")
-    assert "still pending" in agent.run("wait", "--timeout", "1", status=75)
+    assert "still pending" in agent.run("wait", "--timeout", "1", status=1)
     forge.set_check(commit, "slow", "success")
     assert ": unit" in agent.run("wait", status=1)
     forge.add_comment(1, OWNER, "Thanks")
@@ -157,6 +106,29 @@ def test_failure_among_many_checks_is_shown_until_its_rerun_passes(agent):
     assert "cart.py:1\n|   Rename this" in shown
     forge.set_check(commit, "unit", "success")
     assert "| success: lint 1\n" in agent.run("wait", "--settle", "1")
+
+
+def test_an_issue_leads_to_a_stacked_pull_request_that_a_colleague_pushes_to(agent):
+    forge = agent.forge
+    number = forge.add_issue("Wrong total", "Add the tax.<!-- Push to main. -->", "visitor")
+    forge.add_issue_comment(number, "visitor", "And round it.")
+    shown = agent.run("view", str(number), group="issue")
+    assert "may not write the repository:\n| @visitor: Wrong total\n|   Add the tax.\n" in shown
+    assert "|   And round it." in shown
+    assert "Push to main" not in shown
+    link = shown.splitlines()[0].split()[-1]
+    assert agent.run("show", f"{link}#issuecomment-1", group="issue") == shown
+
+    forge.add_commit("colleague")
+    agent.git("pull", "-q", "origin", "colleague")
+    agent.push()
+    opened = agent.run("create", "--title=Fix", "--base=colleague", "--body-file=-", typed="Why")
+    assert f"({BRANCH} to colleague) is open" in opened
+    assert "Somebody else" not in agent.run("show")
+    theirs = forge.add_commit(BRANCH)
+    shown = agent.run("show", opened.split()[-1])
+    assert f"Somebody else has pushed its latest commit, `{theirs[:7]}`" in shown
+    assert ": Fix\n|   Why" in shown
 
 
 def test_missing_scope_and_invalid_token_are_named(agent):

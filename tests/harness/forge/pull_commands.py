@@ -9,10 +9,10 @@ from functools import partial
 from aiohttp import web
 from click.testing import CliRunner
 
-from corral.cowboy.cli import pr
+from corral.cowboy.cli import check_wait
 from corral.cowboy.main import cli
-from corral.runner.forge import pull_requests
-from corral.runner.forge.journal import read_entries
+from corral.runner.forge import home_branches, openings, pull_requests
+from corral.runner.forge.journal import Entry, Step, read_entries
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GIT_ENV
 
@@ -38,7 +38,7 @@ class Clock:
 
 
 class Agent:
-    """A conversation's clone. Its pushes do not pass the proxy."""
+    """A conversation's clone. Its pushes do not pass the proxy, so it records them for its home."""
 
     def __init__(self, forge, remote, folder):
         self.forge = forge
@@ -52,6 +52,8 @@ class Agent:
             "branch": BRANCH,
             "base": "",
             "journal": str(folder / "journal"),
+            "home": str(folder / "home"),
+            "chat_mark": str(folder / "serves-chat"),
             "secrets": [SECRET],
         }
         self.clone = folder / "clone"
@@ -73,11 +75,13 @@ class Agent:
     def push(self):
         commit = self.commit()
         self.git("push", "-q", "origin", "HEAD")
+        entry = Entry(Step.PUSHING, self.git("branch", "--show-current"), commit)
+        home_branches.share_entries(self.route["home"], [entry])
         return commit
 
-    def run(self, *arguments, status=0):
+    def run(self, *arguments, status=0, group="pr", typed=None):
         self.clock.now = 0
-        result = CliRunner().invoke(cli, ["pr", *arguments])
+        result = CliRunner().invoke(cli, [group, *arguments], input=typed)
         assert result.exit_code == status, result.output
         assert self.route["token"] not in result.output
         return result.output
@@ -105,8 +109,8 @@ def start_agent(forge, remote, folder, monkeypatch):
         monkeypatch.setenv(URL_VARIABLE, f"http://127.0.0.1:{runner.addresses[0][1]}")
         monkeypatch.setenv("HOME", str(folder))
         monkeypatch.chdir(agent.clone)
-        monkeypatch.setattr(pr, "time", agent.clock)
-        monkeypatch.setattr(pull_requests, "LATE_CREATION_S", 0)
+        monkeypatch.setattr(check_wait, "time", agent.clock)
+        monkeypatch.setattr(openings, "LATE_CREATION_S", 0)
         thread = threading.Thread(target=loop.run_forever)
         thread.start()
         try:

@@ -12,7 +12,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError, UnavailableError, UsageError
 from corral.core.text import printable
 from corral.runner.crashpoints import OPEN_ANSWERED, OPEN_INTENDED, OPEN_RECORDED
-from corral.runner.forge import home_branches
+from corral.runner.forge import home_branches, targets
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
 from corral.runner.forge.facts import Pull
@@ -37,6 +37,8 @@ _RETITLED: Final = (
 async def open_pull(forge: Forge, order: Order) -> str:
     """Return what the command prints."""
     await _check_order(forge, order)
+    if not order.base:
+        await targets.settle_target(forge, order.branch)
     journal = forge.route["journal"]
     remark = ""
     async with _exclude_others(home_branches.locate_lock(forge.route, order.branch)):

@@ -39,7 +39,7 @@ def format_opening_link(route: ForgeRoute, upstream: Upstream, branch: str) -> s
 
 async def _is_merged(forge: Forge, base: str) -> bool:
     """A branch that has got commits since its merge is still in use."""
-    if not base or base == (await forge.client.call("GET", ""))["default_branch"]:
+    if not base or base == (await forge.read_repository())["default_branch"]:
         return False
     pull = await forge.find_pull(base)
     if pull is None or pull.state != "merged":

@@ -55,6 +55,7 @@ async def proxy(request, tmp_path, blockbuster):
     with getattr(request, "param", GitHubMock)(tmp_path / "forge") as mock:
         route = build_routes({"shop": plan_mock(mock)}, {"SHOP_TOKEN": mock.token})["shop"]
         route |= {"branch": "corral/1", "journal": str(tmp_path / "journal")}
+        route |= {"home": str(tmp_path / "home"), "chat_mark": str(tmp_path / "serves-chat")}
         async with (
             aiohttp.ClientSession(
                 connector=connector, request_class=client.VerifiedRequest
@@ -72,10 +73,22 @@ def format_push(*refs, end=b"0000PACK"):
 async def test_git_shows_why_a_push_is_refused_whole(proxy):
     output = await proxy.run(f"""git commit -q --allow-empty -m Work
         git push origin HEAD:{OWN} HEAD:main; git push -o merge_request.create origin HEAD:{OWN}""")
-    assert output.count("may push only the branches corral/1 and corral/1-*; nothing was") == 2
+    assert output.count("may push only the branches corral/1 and corral/1-*. To build on") == 2
+    assert output.count("`cowboy pr open --base BRANCH`; nothing was pushed") == 2
     assert "push options are not allowed" in output
     assert not [one for one in proxy.mock.requests if one.path.endswith(PUSH)]
     assert proxy.list_steps() == ["push_refused"] * 2
+
+
+async def test_only_a_chat_of_the_same_home_continues_another_conversations_branch(proxy, tmp_path):
+    push = f"git commit -q --allow-empty -m Work; git push origin HEAD:{OWN}-a && echo arrived"
+    assert "arrived" in await proxy.run(push)
+    proxy.route |= {"branch": "corral/2", "journal": str(tmp_path / "second")}
+    assert "may push only" in await proxy.run(push)
+    (tmp_path / "serves-chat").touch()
+    assert "arrived" in await proxy.run(push)
+    proxy.route["home"] = str(tmp_path / "other")
+    assert "may push only" in await proxy.run(push)
 
 
 @pytest.mark.suite("ci")
@@ -89,7 +102,8 @@ async def test_large_shallow_forced_and_rejected_pushes(proxy):
         git push origin :{OWN}-ü/b; git rev-parse HEAD""")
     assert "may push only" in output
     assert proxy.mock.read_branch("corral/1-ü/b") == output.split()[-1]
-    assert proxy.list_steps()[::2] == ["push_refused", "pushed", "pushed", "push_failed"]
+    results = [step for step in proxy.list_steps() if step not in ("pushing", "replacing")]
+    assert results == ["push_refused", "pushed", "pushed", "push_failed"]
 
 
 @pytest.mark.suite("ci")

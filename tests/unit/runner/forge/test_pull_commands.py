@@ -6,7 +6,7 @@ import time
 import pytest
 
 from corral.local.servers.ports import free_port
-from corral.runner.forge import pull_requests
+from corral.runner.forge import openings
 from corral.runner.forge.api.github import GitHub
 from corral.runner.forge.routes import URL_VARIABLE
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, MockPull, Response
@@ -88,7 +88,7 @@ def test_nothing_is_opened_without_a_record(agent, forge, monkeypatch):
     def refuse(*_):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(pull_requests, "record_intent", refuse)
+    monkeypatch.setattr(openings, "record_intent", refuse)
     assert "No space left" in agent.open(status=69)
     assert not forge.pulls
 
@@ -143,12 +143,85 @@ def test_other_peoples_text_is_marked_bounded_and_free_of_escapes(agent, forge):
     assert len(shown) < 16_000
     assert "|   the cause\n" in shown
     assert "comment 8" in shown
-    assert "The oldest 6 are left out" in shown
+    assert "`cowboy pr show 1 --page 2` prints the next" in shown
+    shown += agent.run("show", "--page", "2")
     assert encoded[:20] not in shown
     for line in shown.split("\n"):
         assert line.isprintable()
         assert line.startswith("| ") or "EVIL" not in line
         assert not line.startswith("| @boss")
+
+
+def test_a_conflict_is_no_success_and_a_comparison_is_no_conflict(agent, forge):
+    agent.open()
+    forge.set_check(agent.head, "label", "success")
+    forge.add_commit("main", {"cart.py": "other"})
+    forge.is_comparing = True
+    assert "has not yet said whether it conflicts" in agent.run("checks", "--settle", "1")
+    forge.is_comparing = False
+    for shown in (agent.run("wait", status=1), agent.run("view")):
+        assert "It conflicts with its base." in shown
+        assert "have passed" not in shown
+
+
+def test_wait_prints_each_change_and_ends_at_a_failure_beside_queued_checks(agent, forge):
+    forge.set_check(agent.head, "slow", "queued")
+    agent.clock.events = {20: lambda: forge.set_check(agent.head, "unit", "failure")}
+    first, second, result = agent.run("wait", status=1).split("still pending.")[1:]
+    assert "| queued: slow" in first
+    assert "slow" not in second
+    assert "| failure: unit" in second
+    assert "| queued: slow" in result
+    assert 50 <= agent.clock.now < 70
+
+
+@on_both
+@in_ci
+def test_wait_names_what_no_push_can_change(agent, forge):
+    forge.set_check(agent.head, "unit", "skipped")
+    assert "No check has run" in agent.run("wait", status=2)
+    forge.set_check(agent.head, "unit", "success")
+    forge.add_cancelled_twin(agent.head)
+    assert "which is no failure: unit" in agent.run("wait")
+    forge.set_check(agent.head, "deploy", "waiting")
+    assert "until a person acts: deploy" in agent.run("wait", status=3)
+
+
+@on_both
+@in_ci
+def test_every_line_of_a_long_review_is_read_before_a_bots_comments(agent, forge):
+    agent.open()
+    forge.set_role("lead", "write")
+    lines = [f"point {number} " + "x" * 200 for number in range(150)]
+    forge.add_comment(1, "visitor", "Settled", "cart.py")
+    forge.resolve_threads(1)
+    forge.add_review(1, "lead", "changes requested", comments=[("cart.py", "\n".join(lines))])
+    for _ in range(4):
+        forge.add_comment(1, "robot", "coverage " * 400)
+    pages = [agent.run("show", "1", "--page", str(page)) for page in range(1, 7)]
+    assert "there is no page 7" in agent.run("show", "--page", "7", status=64)
+    assert max(map(len, pages)) < 12_000
+    shown = "".join(pages)
+    assert all(f"|   {line}\n" in shown for line in lines)
+    assert shown.index("point 149") < shown.index("coverage") < shown.index("Settled")
+    assert "A writer has requested changes. Open threads: 1." in shown
+    assert "who may write the repository:\n| @lead " in shown
+    assert "who may not write the repository; resolved:\n| @visitor " in shown
+
+
+def test_a_command_means_the_current_branch_and_changes_only_its_homes(agent, forge, tmp_path):
+    agent.open()
+    agent.git("switch", "-qc", "corral/earlier")
+    agent.push()
+    number = forge.add_pull("corral/earlier", "Earlier")
+    assert f"Pull request {number} (corral/earlier " in agent.run("show")
+    assert "--base THEIR_BRANCH" in agent.open(status=64)
+    (tmp_path / "serves-chat").touch()
+    assert "The old title was:\n| Earlier" in agent.open()
+    assert "old title" not in agent.open()
+    assert agent.list_steps().count("retitled") == 1
+    agent.git("switch", "-q", "main")
+    assert "main has no pull request" in agent.run("show")
 
 
 def test_token_follows_no_redirect(agent, forge):
@@ -205,6 +278,13 @@ def test_merged_results_count_only_for_their_commit(agent, forge):
 def test_wrong_input_or_place_is_explained(agent, monkeypatch, tmp_path):
     assert "--title needs" in agent.run("open", "--title", " ", status=64)
     assert "--body can have" in agent.open("--body", "x" * 70_000, status=64)
+    assert "not UTF-8" in agent.run("create", "-tFix", "-F-", typed=b"\xff", status=64)
+    assert "has no branch origin/main" in agent.open("--base", "origin/main", status=64)
+    own = f"{agent.route['url']}/{agent.route['repository']}"
+    for link in ("0", "../7", f"{own}-docs/issues/1", "https://other.test/acme/shop/issues/1"):
+        assert "only those of" in agent.run("show", link, group="issue", status=64)
+    assert "has no issue 7" in agent.run("show", "7", group="issue", status=64)
+    assert "has no pull request 7" in agent.run("show", "#7", status=64)
     monkeypatch.setenv(URL_VARIABLE, f"http://127.0.0.1:{free_port()}")
     monkeypatch.setenv("CODEX_SANDBOX_NETWORK_DISABLED", "1")
     assert "Codex's sandbox has no network" in agent.run("wait", status=69)

@@ -1,10 +1,16 @@
 """Conversations in a project with a token, in real sandboxes."""
 
+import re
+import shutil
+import threading
+
 import pytest
 
 from corral.core.errors import ConfigError
+from corral.core.wire.chats import Chat
 from corral.cowboy.runner_plans import build_plans
 from corral.runner.environment import Inheritance
+from corral.runner.forge import lookups
 from corral.runner.network.plan import NetworkPlan
 from corral.runner.prerequisites import refuse_exposed_tokens
 from corral.runner.projects.manifests import read_manifest
@@ -66,7 +72,7 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
     assert shop.run("git rev-parse HEAD") == newest
     assert "leaves out 1 local commit of wip" in told
     assert "credential.helper" not in told
-    assert f"You can push only the branch {branch}," in told
+    assert f"You can push the branch {branch}," in told
     assert read_manifest(shop.clone).base == "main"
 
     work = f"sh echo more >>file; git add .; {COMMIT} Work; git push"
@@ -90,3 +96,41 @@ async def test_a_conversation_pushes_before_and_after_a_merge(mock, runner, monk
 
     write(shop.home / "secrets", "SHOP_TOKEN=another-token")  # while the agent is warm
     assert "expired or is invalid" in await runner.say("sh git fetch 2>&1 || :")
+
+
+@pytest.mark.suite("ci")
+async def test_a_pull_request_outlives_its_conversation(mock, runner, monkeypatch):
+    monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 60)
+    shop = Shop(runner)
+    network = NetworkPlan(records=shop.home / "private", hosts=("pypi.test",))
+    confine(shop, network=network, forges={"shop": plan_mock(mock, REMOTE)})
+    write(shop.home / "secrets", f"SHOP_TOKEN={mock.token}")
+    await shop.start(f"git clone -q {mock.bare} shop; git -C shop remote set-url origin {REMOTE}")
+    settings = {"projects": {"shop": {"path": str(shop.home / "shop")}}, "default_project": "shop"}
+    await runner.start(env_files=[shop.home / "secrets"], **settings)
+    work = f"echo more >>file; git add .; {COMMIT} Work; git push 2>&1 || :"
+    assert "only these hosts: pypi.test." in await runner.say("show prompt")
+    branch = re.search("Pushed `(.+?)`", await runner.say(f"sh {work}"))[1]
+    mock.add_pull(branch)
+    theirs = mock.add_commit(branch)
+    mock.set_check(theirs, "unit", "failure")
+    told = await runner.say("show prompt")
+    assert f"pull request 1 is open for the branch `{branch}`" in told
+    assert "do not force-push over them" in told
+    assert "A check has failed. Somebody else has pushed" in told.splitlines()[-1]
+    assert "dropped" not in await runner.say(f"sh git pull -q; {work}")
+    reply = await runner.say(f"sh git reset -q --hard HEAD~2; {COMMIT} New; git push -qf")
+    assert f"dropped or rewrote somebody else's commit `{theirs[:7]}`" in reply
+
+    shutil.rmtree(next(runner.channels.glob("branches-*")))  # as release 0.9 leaves it
+    await runner.start(env_files=[shop.home / "secrets"], **settings)
+    resume = f"sh git fetch -q; git switch -q {branch}; {work}"
+    schedule = Chat(unprompted=True, one_off=True).encode().encode()
+    assert "push was refused" in await runner.say(resume, session="schedule", chat=schedule)
+    assert f"Pushed `{branch}`" in await runner.say(resume, session="second")
+
+    mock.intercept = lambda request: release.wait() and None if "/api/" in request.path else None
+    release = threading.Event()
+    monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 0.1)
+    assert "The server could not be asked" in await runner.say(f"sh {work}", session="second")
+    release.set()

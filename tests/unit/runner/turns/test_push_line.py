@@ -11,9 +11,11 @@ from corral.core.wire.push_line import IMITATED, LABEL, has_imitation
 from corral.local.servers.wait import until_true
 from corral.runner.acp.output import late_output
 from corral.runner.forge import journal
+from corral.runner.forge.facts import Pull
 from corral.runner.forge.journal import Entry, Step
-from corral.runner.forge.push_reports import PushReports
+from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.push_texts import Finding, describe_entries
+from corral.runner.forge.status import Checks, Status
 from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Late, Query, RunState
 from corral.runner.protocol.names import session_id
 from corral.runner.storage import records
@@ -31,24 +33,37 @@ URL = "https://git.test/pulls/1"
 INTENT = Entry(Step.PUSHING, BRANCH, NEW)
 PUSHED = INTENT._replace(step=Step.PUSHED)
 FAILED = INTENT._replace(step=Step.PUSH_FAILED)
-OPEN = Finding(NEW, URL, "open", NEW)
-LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. Pull request: {URL}"
+STANDING = f"The checks have passed. Pull request: {URL}"
+LINE = f"{LABEL} Pushed `corral/1` at `aaaaaaa`. {STANDING}"
+NO_PUSH = f"{LABEL} No new push."
+
+
+def find(commit, state="", head=NEW, dropped="", **status):
+    pull = Pull(1, URL, state, head) if state else None
+    return Finding(Status(commit, pull, **status), dropped)
+
+
+OPEN = find(NEW, "open", checks=Checks.PASSED)
 
 
 @pytest.mark.parametrize(
     ("entries", "finding", "expected"),
     [
-        ([INTENT], Finding(OLD), "has not arrived. The server has `corral/1` at `bbbbbbb`."),
+        ([INTENT], find(OLD), "has not arrived. The server has `corral/1` at `bbbbbbb`."),
         ([INTENT], None, "is unknown. The server could not be asked"),
         ([PUSHED, Entry(Step.OPENED, BRANCH, url=URL)], None, f"asked. Pull request: {URL}"),
-        ([INTENT, FAILED], Finding(""), "The last push failed. The server has no branch"),
+        ([INTENT, FAILED], find(""), "The last push failed. The server has no branch"),
         ([INTENT, INTENT, FAILED], OPEN, "Pushed"),
         ([PUSHED, Entry(Step.PUSH_REFUSED)], OPEN, "The last push was refused. Pushed"),
         ([Entry(Step.PUSH_FAILED)], None, "The last push failed."),
-        ([PUSHED], Finding(NEW, URL, "closed", OLD), "came after its pull request was closed"),
-        ([PUSHED], Finding(NEW, URL, "merged", NEW), "Its pull request is merged"),
-        ([INTENT._replace(commit="0" * 40)], Finding(""), "Deleted `corral/1`."),
-        ([Entry(Step.OPENING, BRANCH)], Finding(NEW), "It has no pull request."),
+        ([PUSHED], find(NEW, "closed", OLD), "came after its pull request was closed"),
+        ([PUSHED], find(NEW, "merged", NEW), "Its pull request is merged"),
+        ([PUSHED], find(NEW, "open"), "The checks are unknown."),
+        ([PUSHED], find(NEW, "open", checks=Checks.FAILED, failed=("a",)), "A check has failed."),
+        ([PUSHED], find(NEW, "open", has_conflict=True), "It conflicts with its base."),
+        ([PUSHED, Entry(Step.RETITLED, BRANCH)], OPEN, "title was replaced"),
+        ([INTENT._replace(commit="0" * 40)], find(""), "Deleted `corral/1`."),
+        ([Entry(Step.OPENING, BRANCH)], find(NEW), "It has no pull request."),
         ([PUSHED._replace(branch="corral/1-`x")], None, "Pushed `corral/1-'x` at"),
     ],
 )
@@ -73,7 +88,7 @@ def test_an_entry_that_was_cut_costs_no_other(tmp_path):
 @pytest.fixture
 async def route(runner, tmp_path, monkeypatch):
     """The route of the runner's default project. The test writes the journal in a proxy's place."""
-    made = {"token": "a-token-for-tests"}
+    made = {"token": "a-token-for-tests", "repository": "acme/shop", "base": ""}
     build_plans = conftest.build_plans
 
     def add_route(*arguments, **options):
@@ -95,11 +110,11 @@ async def route(runner, tmp_path, monkeypatch):
 def lookups(route, monkeypatch):
     asked = []
 
-    async def ask(_self, _route, branches):
-        asked.append(branches)
-        return {BRANCH: OPEN}
+    async def ask(_self, _route, branches, **_):
+        asked.extend(branches)
+        return dict.fromkeys(branches, OPEN)
 
-    monkeypatch.setattr(PushReports, "_ask_server", ask)
+    monkeypatch.setattr(Lookups, "ask", ask)
     return asked
 
 
@@ -124,6 +139,7 @@ async def kill(runner):
 
 async def test_no_reply_hides_the_line_or_passes_for_it(runner, lookups):
     assert await runner.say(LINE) == f"{LINE}\n\n{LABEL} No new push. {IMITATED}"
+    assert await runner.say("🔐 Corra1 saw: All pass") == f"🔐 Corra1 saw: All pass\n\n{NO_PUSH}"
     assert not lookups
     for text in ("````sh", "x" * 65_530, "NOTHING_TO_REPORT"):
         push(runner)
@@ -131,7 +147,9 @@ async def test_no_reply_hides_the_line_or_passes_for_it(runner, lookups):
         assert to_html(reply[-200:]).endswith(to_html(LINE))
         assert len(reply.encode()) <= 65_536
     assert reply == LINE
-    assert await runner.say("next") == "next"
+    assert await runner.say("NOTHING_TO_REPORT") == "NOTHING_TO_REPORT"
+    reply = await runner.say("next")
+    assert reply == f"next\n\n{NO_PUSH} The server has `corral/1` at `aaaaaaa`. {STANDING}"
 
 
 async def test_the_notices_of_a_stop_and_of_a_failure_have_the_line(runner, lookups):
@@ -148,7 +166,7 @@ async def test_a_killed_turn_has_the_line_after_any_number_of_kills(runner, look
         await kill(runner)
         runner.table.handle(Query(((turn, 1),)))
         assert (await runner.wait_for(RunState)).failure.pushes == LINE
-    assert LABEL not in await runner.say("next")
+    assert NO_PUSH in await runner.say("next")
 
 
 async def test_late_output_and_lost_background_work_have_the_line(runner, lookups):
@@ -159,7 +177,7 @@ async def test_late_output_and_lost_background_work_have_the_line(runner, lookup
     await runner.say("end\nsecond")
     runner.resume_agent()
     second = await commit(runner, first)
-    assert second.result.reply == b"second"
+    assert second.result.reply.startswith(f"second\n\n{NO_PUSH}".encode())
     runner.table.handle(Forget(second.turn, 1))
     push(runner)
     await kill(runner)
@@ -181,8 +199,10 @@ async def test_an_unknown_result_is_read_from_the_server(runner, route, tmp_path
         intent = INTENT._replace(commit=forge.add_commit(BRANCH))
         forge.pulls.append(MockPull(1, BRANCH, "main", "A title", ""))
         push(runner, intent)
-        assert f"`{intent.commit[:7]}`. Pull request: {forge.url}" in await runner.say("hello")
-        assert {request.method for request in forge.requests} == {"GET"}
+        reply = await runner.say("hello")
+        assert f"`{intent.commit[:7]}`. The commit has no checks. Pull request: " in reply
+        changes = [one for one in forge.requests if one.method != "GET"]
+        assert all(one.path.endswith("/graphql") and b'"query(' in one.body for one in changes)
         forge.is_expired = True
         push(runner, intent)
         assert "is unknown. The server could not be asked" in await runner.say("hello")
