@@ -11,7 +11,7 @@ import pytest
 from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until
 from corral.runner.forge.api.client import ForgeError
-from corral.runner.forge.facts import CheckState, Verdict
+from corral.runner.forge.facts import CheckState, Pull, Verdict
 from tests.harness.forge.facts import ask, connect
 from tests.harness.forge.gitea import GiteaRepository, run_gitea
 from tests.harness.forge.mocks import GitHubMock, GitLabMock, Response
@@ -51,9 +51,9 @@ def open_pull(server):
     return ask(server, "create_pull", "fix", "main", "Fix", "Why", is_draft=False)
 
 
-def read_states(server, commit):
+def read_states(server, commit, pull=None):
     """Return the jobs' states by name, and the states of the groups."""
-    checks = ask(server, "list_checks", commit, None)
+    checks = ask(server, "list_checks", commit, pull)
     jobs = {check.name: check.state for check in checks if not check.is_group}
     return jobs, {check.state for check in checks if check.is_group}
 
@@ -133,7 +133,11 @@ def test_checks_have_their_states(server):
     server.set_check(commit, "unit", "failure")
     server.set_check(commit, "lint", "pending")
     server.set_check(commit, "deploy", "waiting")
-    jobs, groups = read_states(server, commit)
+    pull = None
+    if server.kind == "gitea":  # only a fork's run can need approval
+        assert read_states(server, commit)[0]["deploy"] == CheckState.RUNNING
+        pull = Pull(1, "", "open", commit, is_fork=True)
+    jobs, groups = read_states(server, commit, pull)
     assert (jobs["unit"], jobs["lint"], jobs["deploy"]) == ("failed", "running", "waiting")
     assert groups <= {CheckState.RUNNING}
     server.set_check(commit, "lint", "success")

@@ -19,6 +19,7 @@ _HIDDEN_ELEMENTS: Final = "script|style|template|iframe|noscript|noembed|noframe
 _HIDING: Final = (
     rf"(?P<hiding><!(?=--)|<\?|<!\[CDATA\[|<!(?=[a-z])|<(?P<element>{_HIDDEN_ELEMENTS})(?=[\s>]))"
 )
+_MARKUP: Final = re.compile(r"[<\[]")
 _TAG_NAME: Final = r"(?P<tag></?[a-z][a-z0-9-]*+)"
 _TEXT_TOKEN: Final = re.compile(
     rf"\\[^\w\s]|(?P<ticks>`+)|(?P<opening>!?\[)|(?P<closing>\])|{_HIDING}|{_TAG_NAME}{ATTRIBUTES}>",
@@ -61,7 +62,7 @@ def remove_hidden(markdown: str) -> str:
     shown = []
     used: set[str] = set()
     for part in parts:
-        if part.kind not in ("text", "html"):
+        if part.kind not in ("text", "html") or not _MARKUP.search(part.text):
             shown.append(part)
             continue
         scanner = _Scanner(part.text, labels, is_html=part.kind == "html")

@@ -169,7 +169,8 @@ class Gitea(Forge):
     async def list_checks(self, commit: str, pull: Pull | None) -> list[Check]:
         items = await self.client.read_pages(f"/commits/{commit}/statuses", sort="highestindex")
         checks = [_parse_status(item) for item in keep_latest(items, "context")]
-        return [_relate_job(check, checks) for check in checks]
+        is_fork = pull is not None and pull.is_fork
+        return [_relate_job(check, checks, is_fork=is_fork) for check in checks]
 
     async def read_log(self, commit: str, job: str) -> str:
         """A status names its job only by its page. Gitea has these calls since 1.25."""
@@ -273,9 +274,9 @@ def _parse_status(item: Any) -> Check:
     return check
 
 
-def _relate_job(check: Check, checks: list[Check]) -> Check:
+def _relate_job(check: Check, checks: list[Check], *, is_fork: bool) -> Check:
     """Correct a job's state by the commit's other jobs. A job's name ends with its event."""
-    if check.status == "blocked":
+    if check.status == "blocked" and is_fork:  # other runs only wait for their turn
         run = check.job.rpartition("/")[0]
         siblings = [other for other in checks if other.job.rpartition("/")[0] == run]
         if all(other.status == "blocked" for other in siblings):  # the run needs approval

@@ -8,7 +8,7 @@ import aiohttp
 
 from corral.runner.forge.api import github_checks
 from corral.runner.forge.api.base import Forge, format_place, sort_comments
-from corral.runner.forge.api.client import PAGES_MAX, ForgeError
+from corral.runner.forge.api.client import PAGES_MAX, RATE_LIMIT_DEFAULT_S, ForgeError
 from corral.runner.forge.api.github_formats import (
     parse_comment,
     parse_issue,
@@ -242,6 +242,9 @@ class GitHub(Forge):
             if not error.is_refusal:
                 raise
             return {}
+        if any(error.get("type") == "RATE_LIMITED" for error in response.get("errors") or []):
+            message = "the forge's rate limit for GraphQL is reached"
+            raise ForgeError(message, HTTPStatus.TOO_MANY_REQUESTS, wait_s=RATE_LIMIT_DEFAULT_S)
         repository = (response.get("data") or {}).get("repository") or {}
         return repository.get(kind) or {}
 
