@@ -113,10 +113,12 @@ class Shop:
     def read_file(self, name):
         return b"".join(path.read_bytes() for path in self.base.glob(f"clones/*/.git/{name}"))
 
-    def describe(self, pull):
+    def check_line(self, post, pull):
         branch = pull["head"]["label"]
         commit = self.list_branches()[branch]
-        return f"{LABEL} Pushed `{branch}` at `{commit[:7]}`. Pull request: {pull['html_url']}"
+        line = post.rpartition(LABEL)[2].splitlines()[0]
+        assert line.startswith(f" Pushed `{branch}` at `{commit[:7]}`. ")
+        assert line.endswith(f". Pull request: {pull['html_url']}")
 
 
 @pytest.fixture
@@ -163,9 +165,9 @@ async def test_each_task_ends_in_a_pull_request(lab, shop, alice, agent, variabl
         for text, state in (("I wait.", "failure"), ("I fixed it.", "success")):
             post = await read_post(night, text)
             (pull,) = shop.list_pulls()
-            assert post.endswith(shop.describe(pull))
+            shop.check_line(post, pull)
             shop.report_check(pull["head"]["sha"], state)
-        assert LABEL not in await read_post(night, "It passes.")
+        assert "The checks have passed." in await read_post(night, "It passes.")
         log = shop.read_file("steps.log")
         assert log.index(b"unit-tests") < log.index(b"wait: 1") < log.index(b"wait: 0")
         assert shop.list_branches()["main"] == main
@@ -175,7 +177,7 @@ async def test_each_task_ends_in_a_pull_request(lab, shop, alice, agent, variabl
         await alice.say(night.room, "Now do the second task.")
         post = await read_post(night, "Again.")
         _, second = shop.list_pulls()
-        assert post.endswith(shop.describe(second))
+        shop.check_line(post, second)
         assert [file["filename"] for file in shop.call("GET", "/pulls/2/files")] == ["second"]
     seen = shop.read_file("seen") + log + (lab.root / "model/requests.jsonl").read_bytes()
     assert seen.count(b"CORRAL_FORGE_URL=")
@@ -212,13 +214,13 @@ async def test_after_a_kill_at_each_point_the_line_agrees_with_the_server(lab, s
             assert (pulls[0]["html_url"] if pulls else "no pull request") in notice
 
             await alice.say(night.room, "Nothing new.")
-            assert LABEL not in await read_post(night, "Nothing new.", since)
+            assert f"{LABEL} No new push." in await read_post(night, "Nothing new.", since)
             await alice.say(night.room, f"sh ./step more{number}; echo Repeated.")
             post = await read_post(night, "Repeated.", since)
             (pull,) = shop.list_pulls()[number:]
-            assert post.endswith(shop.describe(pull))
+            shop.check_line(post, pull)
 
         await alice.say(night.room, "sh ./step last; echo pushed >.git/done; sleep 600")
         await until_true(lambda: shop.read_file("done"), WAIT_S, "the push")
         await alice.say(night.room, "!stop")
-        assert shop.describe(pull) in await read_post(night, "Canceled")
+        shop.check_line(await read_post(night, "Canceled"), pull)

@@ -4,14 +4,13 @@ import contextlib
 from pathlib import Path
 from typing import Final
 
-from corral.core.text import join_paragraphs
+from corral.core.text import join_paragraphs, sanitise_file_name
 from corral.runner.forge import home_branches, journal
 from corral.runner.forge.lookups import Lookups
 from corral.runner.forge.push_texts import format_branch
 from corral.runner.forge.routes import find_stem
 from corral.runner.forge.status import Status
-from corral.runner.homes import choice
-from corral.runner.protocol.forge_route import ForgeRoute
+from corral.runner.protocol.forge_route import ForgeRoute, find_upstream
 from corral.runner.protocol.messages import PrepareRequest
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
@@ -32,7 +31,7 @@ _IS_OPEN: Final = (
     "Note from the chat system: pull request {number} is open for the branch {branch}. A push "
     "there adds to it, and `cowboy pr open` there replaces its title and description. If this "
     "request is an unrelated task, first start another branch from the base: "
-    "`git fetch origin && git switch --no-track -c {own}-NAME origin/BASE`, where BASE is {base}."
+    "`git fetch --all && git switch --no-track -c {own}-NAME BASE`, where BASE is {base}."
 )
 _HAS_OTHERS_PUSH: Final = (
     "Note from the chat system: somebody else has pushed to the branch {branch}, which is now at "
@@ -83,7 +82,7 @@ def _describe_branch(route: ForgeRoute, branch: str, status: Status) -> list[str
     name = format_branch(branch)
     notes = []
     if status.pull and status.is_open:
-        base = format_branch(route["base"] or status.pull.base)
+        base = format_branch(_locate_base(route, route["base"] or status.pull.base))
         own = route["branch"]
         notes.append(_IS_OPEN.format(number=status.pull.number, branch=name, own=own, base=base))
     has_ended = status.pull is not None and not status.is_open
@@ -92,8 +91,12 @@ def _describe_branch(route: ForgeRoute, branch: str, status: Status) -> list[str
     return notes
 
 
+def _locate_base(route: ForgeRoute, base: str) -> str:
+    upstream = find_upstream(route, base)
+    return f"{upstream.remote}/{upstream.branch}" if upstream else f"origin/{base}"
+
+
 def _locate_home(agent: str, channel: Channel) -> Path:
-    """Without separate homes, all conversations have the owner's."""
-    name = str(channel.read_record(records.HOME).get("name"))
-    home = name if choice.NAME.fullmatch(name) else choice.OWNER
+    """Without separate homes, all conversations share one."""
+    home = sanitise_file_name(str(channel.read_record(records.HOME).get("name", "shared")))
     return (channel.directory.parent / f"branches-{agent}" / home).absolute()

@@ -4,11 +4,13 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from corral.core.errors import UsageError
+from corral.core.text import storable
 from corral.runner.forge.facts import Comment, Issue, Pull
 from corral.runner.forge.quoting import Page, Passage, divide_pages, quote_label, quote_lines
 from corral.runner.forge.routes import ForgeRoute
 from corral.runner.forge.visible_text import remove_hidden
 
+TEXT_MAX_CHARS: Final = 1_000_000  # GitLab's limit for a note
 SHORT_DESCRIPTION_CHARS: Final = 2000  # a longer one follows a pull request's reviews
 _RIGHTS: Final = {
     True: "who may write the repository",
@@ -18,7 +20,7 @@ _RIGHTS: Final = {
 
 
 class Discussion:
-    """An issue's or pull request's description and comments, in pages."""
+    """An issue's or pull request's description and comments, in pages. A long one takes seconds."""
 
     def __init__(
         self,
@@ -65,7 +67,7 @@ class Discussion:
         return Passage(
             heading=f"The title and description, by somebody {rights}:",
             label=quote_label(self._route, f"@{subject.author}: {subject.title}"),
-            lines=quote_lines(self._route, remove_hidden(subject.body)),
+            lines=self._quote_text(subject.body),
         )
 
     def _quote_comment(self, comment: Comment) -> Passage:
@@ -79,9 +81,15 @@ class Discussion:
         return Passage(
             heading=f"{heading}:",
             label=quote_label(self._route, f"@{comment.author} {comment.time} {comment.place}"),
-            lines=quote_lines(self._route, remove_hidden(comment.text)),
+            lines=self._quote_text(comment.text),
             key=comment.id,
         )
+
+    def _quote_text(self, markdown: str) -> list[str]:
+        lines = quote_lines(self._route, remove_hidden(storable(markdown[:TEXT_MAX_CHARS])))
+        if len(markdown) > TEXT_MAX_CHARS:
+            lines.append(f"What follows its first {TEXT_MAX_CHARS} characters is left out.")
+        return lines
 
 
 def _order_comments(comments: Sequence[Comment]) -> tuple[list[Comment], list[Comment]]:

@@ -1,5 +1,6 @@
 """What `cowboy pr` and `cowboy issue` print."""
 
+import asyncio
 from collections.abc import Sequence
 from typing import Final
 
@@ -76,7 +77,8 @@ async def build_pull_report(forge: Forge, branch: str, facts: Facts, page: int) 
         gap = _describe_gap("The comments", error)
     parts += await _report_status(forge, facts) if page == 1 else [WARNING]
     if pull:
-        discussion = Discussion(route, pull, facts.comments or (), facts.writers)
+        comments = facts.comments or ()
+        discussion = await asyncio.to_thread(Discussion, route, pull, comments, facts.writers)
         parts.append(discussion.format_page(page))
     return join_paragraphs(*parts, gap)
 
@@ -85,7 +87,7 @@ async def build_issue_report(forge: Forge, issue: Issue, page: int) -> str:
     comments = await forge.list_issue_comments(issue)
     authors = [issue.author, *(comment.author for comment in comments)]
     writers = await readings.read_writers(forge, authors)
-    discussion = Discussion(forge.route, issue, comments, writers)
+    discussion = await asyncio.to_thread(Discussion, forge.route, issue, comments, writers)
     title = printable(f"Issue {issue.number} is {issue.state}: {issue.url}")
     return join_paragraphs(title, WARNING, discussion.format_page(page))
 

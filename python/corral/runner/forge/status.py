@@ -80,7 +80,8 @@ def make_status(facts: Facts) -> Status:
 
 def parse_status(values: Sequence[Any]) -> Status:
     """Read a status back from its JSON. Raises `TypeError` and `ValueError`."""
-    status = Status(*(tuple(value) if isinstance(value, list) else value for value in values))
+    fields: list[Any] = [tuple(value) if isinstance(value, list) else value for value in values]
+    status = Status(*fields)
     pull = Pull(*status.pull) if status.pull else None
     return status._replace(pull=pull, checks=Checks(status.checks))
 
@@ -122,11 +123,11 @@ def _judge_conflict(facts: Facts) -> bool | None:
 
 def _find_verdicts(facts: Facts) -> dict[str, Verdict]:
     """Return each writer's standing verdict. A review that only comments changes none."""
-    verdicts = {}
+    verdicts: dict[str, Verdict] = {}
     for review in sorted(facts.comments or (), key=lambda comment: comment.time):
-        if review.verdict in (None, Verdict.COMMENTED):
+        if review.verdict is None or review.verdict is Verdict.COMMENTED:
             continue
-        if review.verdict and facts.writers.get(review.author):
+        if facts.writers.get(review.author):
             verdicts[review.author] = review.verdict
     return verdicts
 

@@ -125,6 +125,11 @@ async def check_token(stage: Stage) -> Result | None:
     try:
         async with open_forge(route) as forge:
             await forge.check_access()
+            try:
+                await forge.check_issue_access()
+            except ForgeError as error:
+                need = Need(f"`cowboy issue show` will fail: {error}")
+                return Result(name, True, [need], is_warning=True)
     except ForgeError as error:
         return Result(name, False, [Need(str(error))])
     return Result(name, True)

@@ -198,8 +198,8 @@ def test_every_line_of_a_long_review_is_read_before_a_bots_comments(agent, forge
     forge.add_review(1, "lead", "changes requested", comments=[("cart.py", "\n".join(lines))])
     for _ in range(4):
         forge.add_comment(1, "robot", "coverage " * 400)
-    pages = [agent.run("show", "1", "--page", str(page)) for page in range(1, 7)]
-    assert "there is no page 7" in agent.run("show", "--page", "7", status=64)
+    pages = [agent.run("show", "1", "--page", str(page)) for page in range(1, 6)]
+    assert "there is no page 6" in agent.run("show", "--page", "6", status=64)
     assert max(map(len, pages)) < 12_000
     shown = "".join(pages)
     assert all(f"|   {line}\n" in shown for line in lines)
@@ -240,8 +240,9 @@ def test_token_follows_no_redirect(agent, forge):
 @in_ci
 def test_newest_workflow_run_counts_even_without_jobs(agent, forge):
     forge.set_check(agent.head, "unit", "failure")
-    old = {"id": 1, "check_suite_id": 1, "name": "CI", "status": "completed"}
-    new = old | {"id": 2, "check_suite_id": 2, "status": "queued"}
+    old = {"id": 1, "check_suite_id": 1, "workflow_id": 1, "name": "CI"}
+    old |= {"status": "completed", "conclusion": "failure"}
+    new = old | {"id": 2, "check_suite_id": 2, "status": "queued", "conclusion": None}
     statuses = []
     bodies = {"/actions/runs": {"workflow_runs": [new, old]}}
     answer(forge, bodies | {f"/commits/{agent.head}/status": {"statuses": statuses}})
@@ -260,8 +261,10 @@ def test_merged_results_count_only_for_their_commit(agent, forge):
     agent.open()
     pipeline = {"id": 1, "sha": "abc", "ref": "refs/merge-requests/1/merge", "status": "success"}
     parents = ["an earlier commit"]
+    details = forge._format_pull(forge.get_pull(1)) | {"head_pipeline": pipeline}
     bodies = {
-        "/merge_requests/1": {"head_pipeline": pipeline},
+        "/merge_requests/1": details,
+        "/pipelines/1/bridges": [],
         "/repository/commits/abc": {"parent_ids": parents},
         "/repository/commits/abc/statuses": [
             {"id": 1, "name": "audit", "status": "failed", "allow_failure": True},
@@ -303,4 +306,5 @@ def test_wrong_input_or_place_is_explained(agent, monkeypatch, tmp_path):
     ],
 )
 def test_api_of_each_github_edition_is_located(url, root):
-    assert GitHub(None, {"url": url, "repository": "a/b"}).locate_api() == f"{root}/repos/a/b"
+    route = {"kind": "github", "url": url, "repository": "a/b"}
+    assert GitHub(None, route).locate_api() == f"{root}/repos/a/b"

@@ -102,7 +102,7 @@ class Forge(ABC):
 
     async def may_write(self, login: str) -> bool | None:
         """Whether this account may write the repository; None if the forge does not say."""
-        if login in ("", DELETED_USER):
+        if login in ("", DELETED_USER) or not login.isprintable():
             return False
         if login not in self._writers:
             self._writers[login] = await self._request_may_write(login)
