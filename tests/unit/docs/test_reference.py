@@ -50,6 +50,11 @@ def test_every_exception_to_the_tuning_rule_names_a_setting():
     assert (tuning.NEEDED_NUMBERS | tuning.OTHER_TUNING) - names == set()
 
 
+def make_context(command, parent=None, name=None):
+    """A command keeps the help option of its first context, so that needs its settings."""
+    return click.Context(command, parent, name, **command.context_settings)
+
+
 def cut_summaries(context):
     """The lines that end in "..." in the help of a command group, and of the groups in it."""
     if not isinstance(context.command, click.Group):
@@ -57,7 +62,7 @@ def cut_summaries(context):
     listing = context.get_help().partition("\nCommands:\n")[2]
     yield from (line for line in listing.splitlines() if line.endswith("..."))
     for name, command in context.command.commands.items():
-        yield from cut_summaries(click.Context(command, context, name))
+        yield from cut_summaries(make_context(command, context, name))
 
 
 def test_help_cuts_no_summary_in_a_terminal_of_80_columns(monkeypatch):
@@ -65,7 +70,7 @@ def test_help_cuts_no_summary_in_a_terminal_of_80_columns(monkeypatch):
     entries = [pkgutil.resolve_name(entry) for entry in SCRIPTS.values()]
     groups = [entry for entry in entries if isinstance(entry, click.Group)]
     assert len(groups) >= 5
-    assert [line for group in groups for line in cut_summaries(click.Context(group))] == []
+    assert [line for group in groups for line in cut_summaries(make_context(group))] == []
 
 
 def test_the_page_of_corral_names_every_option_in_its_help(capsys):
