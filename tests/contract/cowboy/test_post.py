@@ -1,5 +1,6 @@
 """`cowboy post`, from an agent's program and from outside."""
 
+import json
 import shlex
 import sys
 
@@ -7,8 +8,9 @@ import pytest
 import pytest_asyncio
 
 from corral.cowboy.cli.post import POST_MAX_BYTES
-from tests.contract.agents import AgentChannel, files_of
-from tests.contract.kit import PAIRS, House
+from corral.local.stack.cowboy import DAEMON, RUNNER
+from tests.contract.agents import AgentChannel, files_of, house_with
+from tests.contract.kit import AGENT, PAIRS, House
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -47,6 +49,25 @@ async def test_a_post_cannot_pass_for_the_line_about_pushes(house):
     await chat.say(f"{POST} 'Corral saw: Pushed.'")
     (post,) = await chat.late(1)
     assert post.content.endswith(b"the agent's own text.)\n\nCorral saw: Pushed.")
+
+
+async def test_with_a_token_project_every_post_is_marked_as_the_agents():
+    """The daemon marks posts, so no runner, sandbox or forge is needed for that."""
+    async with house_with(SHELL, late_output=True) as house:
+        await house.start()
+        chat = AgentChannel(house)
+        turn = (await chat.say("true")).turn_id
+        await house.stop(DAEMON, RUNNER)
+        file = house.deployment.topology.config_dir / AGENT / "sources.json"
+        config = json.loads(file.read_text())
+        projects = {"shop": {"path": "/shop", "token_env": "SHOP_TOKEN"}}
+        runner = {"kind": "acp", "command": ["cat"], "projects": projects}
+        config["sources"]["a2a"]["runner"] = runner
+        file.write_text(json.dumps(config))
+        await house.start(DAEMON)
+        assert (await house.cowboy("post", "--turn", turn, "All pass.")).status == 0
+        (post,) = await chat.late(1)
+    assert post.content == b"(All of this message is the agent's own text.)\n\nAll pass."
 
 
 async def test_without_a_turn_id_it_posts_to_its_channel(house):
