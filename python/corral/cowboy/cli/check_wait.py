@@ -17,7 +17,7 @@ RESULTS: Final = {
     "passed": (0, ""),
     "failed": (EXIT_FAILED, "`cowboy pr show` has the details."),
     "cancelled": (EXIT_FAILED, "`cowboy pr show` has the details."),
-    "none": (2, "Some checks start only for a pull request without conflicts."),
+    "none": (2, ""),
     "waiting": (3, "No push changes that, so tell the user."),
 }
 

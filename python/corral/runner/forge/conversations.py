@@ -51,11 +51,15 @@ def build_route(base: ForgeRoute, agent: str, channel: Channel, branch: str) -> 
 
 
 def share_journals(agent: str, channels: Path) -> None:
-    """Give each home the branches that its conversations have pushed under release 0.9."""
+    """Give each home the branches that its conversations have pushed under release 0.9.
+
+    A conversation that has moved to another home brings no branches of the old one along.
+    """
     for path in channels.glob(f"*.{records.FORGE_JOURNAL}"):
         home = _locate_home(agent, Channel.of_record(path))
         with contextlib.suppress(OSError):
-            home_branches.share_entries(home, journal.read_entries(path)[0])
+            entries, _ = journal.read_entries(path)
+            home_branches.share_entries(home, home_branches.drop_foreign(home, entries))
 
 
 def mark_chat(channel: Channel, request: PrepareRequest) -> None:

@@ -47,6 +47,16 @@ def share_entries(home: str | Path, entries: Sequence[Entry]) -> None:
             journal.record_intent(path, *new)
 
 
+def drop_foreign(home: Path, entries: Sequence[Entry]) -> list[Entry]:
+    """Leave out the entries of branches that only other homes have. Raises `OSError`."""
+    foreign = set()
+    for stem in {find_stem(entry.branch) for entry in entries if entry.branch}:
+        path = _locate_journal(home, stem)
+        if not path.exists() and any(home.parent.glob(f"*/{path.name}")):
+            foreign.add(stem)
+    return [entry for entry in entries if find_stem(entry.branch) not in foreign]
+
+
 def read_history(route: ForgeRoute, stem: str) -> list[Entry]:
     """Return the home's entries for this branch, and then all of the conversation's own."""
     shared, _ = journal.read_entries(_locate_journal(route["home"], stem))

@@ -21,6 +21,8 @@ FORGE_TIMEOUT_S = 4.0
 START_TIMEOUT_S: Final = 10.0  # for the child on a busy machine; below the bridge's wait for a stop
 ENDED_MAX: Final = 1024
 
+_Key = tuple[str, str, int]  # a repository, a branch and the number of its pushes
+
 _log = logs.get("cowboy.runner")
 
 
@@ -29,7 +31,7 @@ class Lookups:
 
     def __init__(self, git: Git) -> None:
         self._git = git
-        self._ended: dict[tuple[str, str, str], None] = {}
+        self._ended: dict[_Key, None] = {}
 
     def list_current(self, route: ForgeRoute) -> list[str]:
         """Return the conversation's latest pushed branches, except those known to have ended."""
@@ -63,7 +65,7 @@ class Lookups:
             self._note_end(keys[branch], finding)
         return findings
 
-    def _note_end(self, key: tuple[str, str, str], finding: Finding) -> None:
+    def _note_end(self, key: _Key, finding: Finding) -> None:
         pull = finding.status.pull
         is_merged = pull is not None and pull.state == "merged"
         if is_merged or not finding.status.commit:
@@ -72,7 +74,7 @@ class Lookups:
             del self._ended[next(iter(self._ended))]
 
 
-def _identify(route: ForgeRoute, branch: str) -> tuple[str, str, str]:
-    """A further push revives a branch."""
+def _identify(route: ForgeRoute, branch: str) -> _Key:
+    """A further push revives a branch, even if it repeats one that has failed."""
     commits = home_branches.read_commits(route, branch).ours
-    return route["repository"], branch, commits[-1] if commits else ""
+    return route["repository"], branch, len(commits)

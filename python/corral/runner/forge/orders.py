@@ -50,8 +50,11 @@ def _choose_branch(stems: Sequence[str], fields: dict[str, Any]) -> str:
     """Prefer a branch that the conversation may push: the work may be there under another name.
 
     `branches` has the current branch and its upstream, and `tips` the server's that are at HEAD.
+    A current branch that the server has, with all of its commits, stands for no other.
     """
     names = fields.get("branches", [])
+    if names and names[0] in fields.get("pushed_to", ()) and is_branch_name(names[0]):
+        return str(names[0])
     for name in (*names, *fields.get("tips", ())):
         if owns_branch(stems, name):
             return str(name)

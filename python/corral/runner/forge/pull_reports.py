@@ -12,7 +12,7 @@ from corral.runner.forge.discussions import Discussion
 from corral.runner.forge.facts import Check, CheckState, Issue, Pull
 from corral.runner.forge.quoting import WARNING, quote_label, quote_lines
 from corral.runner.forge.routes import ForgeRoute
-from corral.runner.forge.status import Facts, Status, make_status
+from corral.runner.forge.status import Checks, Facts, Status, make_status
 from corral.runner.forge.status_texts import describe_status
 
 CHECKS_MAX: Final = 40
@@ -55,6 +55,8 @@ def format_checks(route: ForgeRoute, facts: Facts) -> str:
 def advise(status: Status) -> str:
     """Return the status, and what the agent should do about a conflict or somebody's push."""
     sentences = [describe_status(status)]
+    if status.checks is Checks.NONE and status.pull is None:
+        sentences.append("Some checks start only for a pull request.")
     if status.is_ours is False:
         sentences.append(KEEP_OTHERS)
     if status.has_conflict and status.pull:
@@ -63,12 +65,15 @@ def advise(status: Status) -> str:
     return " ".join(sentences)
 
 
-async def build_pull_report(forge: Forge, branch: str, facts: Facts, page: int) -> str:
+async def build_pull_report(
+    forge: Forge, branch: str, facts: Facts, page: int, *, may_push: bool = False
+) -> str:
     """A part that the token may not read does not hide the others."""
     route = forge.route
     pull = facts.pull
     parts = [describe_pull(pull) if pull else f"{printable(branch)} has no pull request."]
-    if pull is None or (pull.state != "open" and pull.head != facts.commit):
+    has_new_commits = pull is None or (pull.state != "open" and pull.head != facts.commit)
+    if has_new_commits and may_push:
         parts.append("`cowboy pr open` opens one for the new commits.")
     gap = ""
     try:

@@ -56,7 +56,9 @@ async def _show_pull(forge: Forge, order: Order) -> dict[str, Any]:
     if order.reference:
         return await _show(forge, parse_reference(forge.route, order.reference, "pull"), order.page)
     facts = await _read_branch(forge, order._replace(unpushed=""))
-    text = await pull_reports.build_pull_report(forge, order.branch, facts, order.page)
+    text = await pull_reports.build_pull_report(
+        forge, order.branch, facts, order.page, may_push=order.may_push
+    )
     if order.unpushed not in ("", facts.commit):
         text = f"Your commit {order.unpushed[:12]} is not pushed.\n{text}"
     return {"text": text}

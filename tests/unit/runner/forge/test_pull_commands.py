@@ -42,8 +42,36 @@ def test_pull_requests_of_forks_and_other_conversations_stay_untouched(agent, fo
     forge.pulls.append(MockPull(2, f"{BRANCH}3", "main", "Theirs", ""))
     agent.git("switch", "-qc", f"{BRANCH}3")
     agent.git("push", "-qu", "origin", "HEAD")
+    assert "may push" in agent.open(status=64)
+    agent.git("switch", "-q", BRANCH)
     assert f"Pull request 3 ({BRANCH} to main)" in agent.open()
     assert [pull.title for pull in forge.pulls] == ["Theirs", "Theirs", "Fix"]
+
+
+def test_a_colleagues_branch_stands_for_no_other_at_the_same_commit(agent, forge):
+    agent.open()
+    agent.git("switch", "-qc", "feature")
+    agent.git("push", "-q", "origin", "HEAD")
+    shown = agent.run("show")
+    assert shown.startswith("feature has no pull request.")
+    assert "cowboy pr open" not in shown
+    assert "Some checks start only for a pull request." in shown
+    assert "Some checks start" not in agent.run("wait", "1", status=2)
+
+
+@on_gitlab
+def test_a_job_counts_only_in_its_own_pipeline(agent, forge):
+    forge.set_check(agent.head, "unit", "success")
+
+    def ignore_filter(request):
+        response = forge.respond(request)
+        if request.path.endswith("/statuses"):
+            replaced = {"id": 99, "pipeline_id": 99, "name": "old", "status": "failed"}
+            response.body.append(response.body[0] | replaced)
+        return response
+
+    forge.intercept = ignore_filter
+    assert "old" not in agent.run("wait")
 
 
 @on_gitlab

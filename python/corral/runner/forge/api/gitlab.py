@@ -138,6 +138,8 @@ class GitLab(Forge):
         else:
             statuses = f"/repository/commits/{pipeline['sha']}/statuses"
             jobs = await self.client.read_pages(statuses, pipeline_id=pipeline["id"])
+            # Older versions ignore that filter, and list the jobs of all of the commit's pipelines.
+            jobs = [job for job in jobs if job.get("pipeline_id", pipeline["id"]) == pipeline["id"]]
         triggers = keep_latest(await self.client.read_pages(f"{path}/bridges"), "name")
         names = {trigger["name"] for trigger in triggers}
         jobs = [job for job in keep_latest(jobs, "name") if job["name"] not in names]
