@@ -251,6 +251,11 @@ class Project(_Model):
     forge_url: Text = Field(
         default="", description="That server's web address, if the remote does not tell."
     )
+    follow: Literal["notify", "fix", "off"] = Field(
+        default="notify",
+        description="With a token: what a failed check, a conflict or a review of its pull "
+        "requests causes. With `fix`, everybody who may write the repository can start turns.",
+    )
 
     @model_validator(mode="after")
     def _check_clone_settings(self) -> Self:

@@ -42,6 +42,8 @@ class Chat:
     webhook: str = ""  # its name, if the conversation is its own
     client: str = ""  # whose `room` or `webhook` that is; the gateway sets it
     task: str = ""  # names the request that began this work, so its retries have the same
+    pull: str = ""  # for a follow-up turn and its retries: the `pull` of its `pulls.PullEvent`
+    pull_event: str = ""  # and that event's `id`
 
     def to_json(self) -> dict[str, object]:
         return {key: value for key, value in asdict(self).items() if value}
@@ -78,6 +80,8 @@ def from_json(value: object) -> Chat:
         webhook=_read_id(value.get("webhook")),
         client=_read_id(value.get("client")),
         task=_read_id(value.get("task")),
+        pull=_read_id(value.get("pull")),
+        pull_event=_read_id(value.get("pull_event")),
         **flags,
     )
 

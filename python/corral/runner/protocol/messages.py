@@ -100,6 +100,7 @@ class RunResult:
     transcription: str = ""  # if a transcriber has run: `TRANSCRIPTION_OK`, or how it failed
     own_turns: int = 0  # of late output; see `core.wire.status_facts.StatusFacts`
     failure: Failure = NO_FAILURE
+    pull_event: str = ""  # of late output: an encoded `core.wire.pulls.PullEvent`
 
     @property
     def blank(self) -> bool:
@@ -389,6 +390,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "approval",
         "expires_at_ms",
         "own_turns",
+        "pull_event",
         "cost_micros",
         "heard",
         "work",
@@ -510,6 +512,7 @@ def _decode_result(frame: Fields) -> RunResult:
         transcription=frame.text_or_empty("transcription"),
         own_turns=frame.number_or_zero("own_turns"),
         failure=_decode_failure(frame),
+        pull_event=frame.text_or_empty("pull_event"),
     )
 
 
