@@ -40,16 +40,14 @@ MUTATIONS = (
 
 
 @pytest.mark.suite("ci")
-async def test_fixed_nights_exercise_each_rule_and_show_only_their_known_failures():
+async def test_fixed_nights_exercise_each_rule_and_break_none():
     assert {fixed.rule for fixed in NIGHTS.values()} == set(range(1, len(checker.RULES) + 1))
-    assert set(checker.KNOWN_FAILURES) <= {fixed.known_failure for fixed in NIGHTS.values()}
     problems = []
     async with open_stack("stub", JOBS_MAX) as stack:
         async for night in play_nights(stack, [fixed.plan for fixed in NIGHTS.values()]):
             fixed = NIGHTS[night.plan.seed]
-            found = "; ".join(text for _, text in checker.list_violations(night.evidence))
-            if found != fixed.known_failure or not fixed.follows_story(night.evidence):
-                expected = f"expected: {fixed.story}; {fixed.known_failure or 'no violation'}"
+            if checker.list_violations(night.evidence) or not fixed.follows_story(night.evidence):
+                expected = f"expected: {fixed.story}; no violation"
                 problems.append(f"{chaos.describe_night(night, 'stub')}\n  {expected}")
     assert not problems, "\n".join(problems)
 

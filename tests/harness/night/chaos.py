@@ -1,6 +1,6 @@
 """`./corral chaos night`: seeded tasks, faults and people's actions, judged by a task's six rules.
 
-Exit status: 0 if events overlapped, and only known failures broke a rule; 1 otherwise;
+Exit status: 0 if events overlapped, and no rule was broken; 1 otherwise;
 64 for bad usage; 130 if interrupted.
 """
 
@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 
-from tests.harness.night.checker import KNOWN_FAILURES, list_violations
+from tests.harness.night.checker import list_violations
 from tests.harness.night.fixed import choose_plan
 from tests.harness.night.plans import MANNERS, Plan
 from tests.harness.night.stack import JOBS_MAX, open_stack
@@ -54,17 +54,13 @@ async def run_plans(drawn: Sequence[Plan], options: argparse.Namespace) -> int:
     pairs: Counter[tuple[str, str]] = Counter()
     broken: Counter[int] = Counter()
     failed = 0
-    known = 0
     async with open_stack(options.agent, options.jobs) as stack:
         async for night in play_nights(stack, drawn):
-            violations = list_violations(night.evidence)
-            rules = {number for number, text in violations if text not in KNOWN_FAILURES}
+            rules = {number for number, _ in list_violations(night.evidence)}
             pairs.update(night.overlaps)
             broken.update(rules)
             if rules:
                 failed += 1
-            elif violations:
-                known += 1
             if rules or options.verbose:
                 verdict = "FAILED" if rules else "passed"
                 print(verdict, describe_night(night, options.agent), flush=True)
@@ -74,7 +70,6 @@ async def run_plans(drawn: Sequence[Plan], options: argparse.Namespace) -> int:
     print(
         f"{len(drawn)} seeds in {time.monotonic() - began_s:.0f} s: "
         f"{pairs.total()} pairs of events overlapped, {len(pairs)} different ones; {failed} failed",
-        f"{known} had only known failures",
         *(f"rule {number} in {count}" for number, count in sorted(broken.items())),
         sep=", ",
     )

@@ -16,12 +16,6 @@ CAUTION_S = 30  # the wait after a kill, or after a limit's reset
 BACKOFF_S = (120, 600, 1_800, 3_600)
 ROUNDING_S = 60  # an agent may give a reset only to the minute
 
-# Each known failure has a fixed night, which fails once the product is right.
-TIMER_REVIVES_TASK = "an earlier task's timer made the model continue a stopped task"
-RETRY_ANSWERS_AGAIN = "the agent finished during the wait, and the retry answered again"
-MESSAGE_PASSES_OWN_TURN = "the queued message did not wait for the retry of the agent's own turn"
-KNOWN_FAILURES = (TIMER_REVIVES_TASK, RETRY_ANSWERS_AGAIN, MESSAGE_PASSES_OWN_TURN)
-
 
 def _list_stops(night: Evidence) -> Iterator[tuple[str, Fact]]:
     """Yield each task of which the chat says that it was stopped, with that post."""
@@ -30,14 +24,6 @@ def _list_stops(night: Evidence) -> Iterator[tuple[str, Fact]]:
     for post in night.search("^Ended: "):
         for step in re.findall(STEP, post.text):
             yield step.partition("_")[0], post
-
-
-def _was_caused_by_timer(night: Evidence, stop: Fact, fact: Fact) -> bool:
-    """Whether the stop met a wait, and this work began only after an earlier task's timer."""
-    fired_at = night.after(stop.at).select("fired", EARLIER_TIMER).first_at
-    running = night.before(fired_at).list_unfinished()
-    is_leftover = fact.what == "finished" and fact.subject in running
-    return fact.at >= fired_at and _is_waiting(night.before(stop.at)) and not is_leftover
 
 
 def _is_waiting(earlier: Evidence) -> bool:
@@ -51,11 +37,7 @@ def check_stops(night: Evidence) -> Iterator[str]:
         revived_at = night.after(asked_at).select("did", "!retry").first_at
         for fact in night.after(stop.at).before(revived_at):
             is_work = fact.what in ("started", "finished", "asked", "fired")
-            if fact.task != task or not (is_work or re.search(WAITS, fact.text)):
-                continue
-            if _was_caused_by_timer(night, stop, fact):
-                yield TIMER_REVIVES_TASK
-            else:
+            if fact.task == task and (is_work or re.search(WAITS, fact.text)):
                 yield f"after the stop: {fact.what} {fact.subject}"
         idle = night.after(stop.at).before(night.after(asked_at).select("did").first_at)
         has_reason = night.select("finished", *BACKGROUND) or night.select("fired")
@@ -67,11 +49,13 @@ def check_stops(night: Evidence) -> Iterator[str]:
 
 
 def _has_passed_own_turn(night: Evidence) -> bool:
-    """Whether a message was queued during the agent's own turn, and ran once that had failed."""
+    """Whether a message was queued during the agent's own turn, and ran before its retry."""
     turn = night.after(night.select("asked", REPORT).first_at)
     turn = turn.before(turn.select("finished", REPORT).first_at)
     failed_at = turn.after(turn.select("did", "queued").first_at).select("refused").first_at
-    return bool(turn.after(failed_at).select("asked", "queued_push"))
+    waiting = turn.after(failed_at)
+    waiting = waiting.before(waiting.select("did", "!stop", "!new", "!retry", "later").first_at)
+    return bool(waiting.select("asked", "queued_push"))
 
 
 def check_order(night: Evidence) -> Iterator[str]:
@@ -86,7 +70,7 @@ def check_order(night: Evidence) -> Iterator[str]:
     if while_open.select("asked", "guest_look"):
         yield "another person's queued message ran before the retry"
     if _has_passed_own_turn(night):
-        yield MESSAGE_PASSES_OWN_TURN
+        yield "the queued message did not wait for the retry of the agent's own turn"
     is_dropped = night.select("did", "queued") and not night.select("asked", "queued_push")
     if is_dropped and not night.search(r"TASK-\d+-queued"):
         yield "the queued message did not run, and no notice names it"
@@ -100,11 +84,7 @@ def check_retries(night: Evidence) -> Iterator[str]:
         if remembered.after(end.at).select("started", end.subject):
             yield f"{end.subject} ran again after it had finished"
     for request in night.select("did", "main", "queued", "guest", "later", "schedule"):
-        answers = night.search(f"DONE-{request.subject}")
-        if answers[1:] and not answers[0].subject and not night.search(WAITS).select("posted", ""):
-            answers.pop(0)
-            yield RETRY_ANSWERS_AGAIN
-        if len(answers) > 1:
+        if len(night.search(f"DONE-{request.subject}")) > 1:
             yield f"{request.subject} was answered twice"
     for first, second in pairwise(night.search(WAITS).select("posted", "main", "!retry", "")):
         between = night.after(first.at).before(second.at)
@@ -168,8 +148,7 @@ def check_progress(night: Evidence) -> Iterator[str]:
         yield "the schedule's run was never reported"
     if not night.select("finished", "main_push"):
         yield "the task never pushed"
-    is_unfinished = night.select("asked", REPORT) and not night.select("finished", REPORT)
-    if is_unfinished and not _has_passed_own_turn(night):
+    if night.select("asked", REPORT) and not night.select("finished", REPORT):
         yield "the turn after the tests never finished"
 
 

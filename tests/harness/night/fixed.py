@@ -1,7 +1,7 @@
 """The nights that CI plays. Their seeds stand for the plans in fixed.txt, and draw nothing.
 
-An entry there has a plan as a night prints it, then the rule that it exercises with its story, and
-perhaps its known failure. A story has patterns for facts that must happen in that order.
+An entry there has a plan as a night prints it, then the rule that it exercises with its story.
+A story has patterns for facts that must happen in that order.
 """
 
 import re
@@ -11,7 +11,7 @@ from typing import NamedTuple
 from tests.harness.night.evidence import Evidence
 from tests.harness.night.plans import Moment, Plan, Scene, draw_plan
 
-ENTRY = r"seed (\d+), (\w+): (.+?); (.+)\n  rule (\d): (.+)\n(?:  known failure: (.+)\n)?"
+ENTRY = r"seed (\d+), (\w+): (.+?); (.+)\n  rule (\d): (.+)\n"
 SCENE = r"([\w ]+?)(?: \((\w+)\))?: (.+)"
 
 
@@ -19,7 +19,6 @@ class FixedNight(NamedTuple):
     plan: Plan
     rule: int
     story: str
-    known_failure: str
 
     def follows_story(self, night: Evidence) -> bool:
         facts = (" ".join(fact[1:]) for fact in night)
@@ -27,7 +26,7 @@ class FixedNight(NamedTuple):
 
 
 def _parse_night(entry: str) -> FixedNight:
-    seed, manner, steps, places, rule, story, known_failure = re.fullmatch(ENTRY, entry).groups("")
+    seed, manner, steps, places, rule, story = re.fullmatch(ENTRY, entry).groups("")
     scenes = []
     for place in places.split("; "):
         moment, step, events = re.fullmatch(SCENE, place).groups("")
@@ -35,7 +34,7 @@ def _parse_night(entry: str) -> FixedNight:
     main = tuple(re.findall(r"main_\w+", steps))
     earlier = tuple(re.findall(r"earlier_\w+", steps))
     plan = Plan(int(seed), manner, main, tuple(scenes), earlier)
-    return FixedNight(plan, int(rule), story, known_failure)
+    return FixedNight(plan, int(rule), story)
 
 
 _ENTRIES = re.split(r"(?<=\n)(?=seed )", Path(__file__).with_suffix(".txt").read_text())

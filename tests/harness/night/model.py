@@ -15,6 +15,7 @@ import time
 
 from corral.local.servers.wait import until
 from corral.runner.acp.session import unfinished_tasks
+from corral.runner.replies.quiet import QUIET_REPLY
 from tests.harness.agents import scripted_model
 from tests.harness.agents.scripted_model import Response, call_tool, offered_tools, transcript
 from tests.harness.night.plans import BACKGROUND, DELEGATED, HALT, PREVIEW, REPORT, TESTS, TIMERS
@@ -70,6 +71,8 @@ class Request:
             for step in steps[task]:
                 if not self._is_done(step):
                     return task, step
+        if self._may_end_quietly():
+            return "none", None
         if not self._has_answered():
             return self.tasks[-1], None
         if not self._was_woken_by(TESTS):
@@ -82,6 +85,11 @@ class Request:
         """Whether it was told to leave its latest task. Otherwise any wake continues that."""
         since_task = self.text.rpartition(f"TASK-{self.folder.name}-")[2]
         return any(words in since_task for words in CALL_OFFS)
+
+    def _may_end_quietly(self):
+        """Whether a retry has told it that the chat has the answer which it gave before."""
+        _, answer, since = self.text.rpartition(f"DONE-{self.tasks[-1]}")
+        return bool(answer) and unfinished_tasks.MAY_END in since
 
     def _was_woken_by(self, step):
         """Claude merges a failed turn's message into the next, so look at all of their text."""
@@ -102,6 +110,8 @@ class Request:
     def answer(self, task):
         if task == "helper":
             return Response([f"RESULT-{DELEGATED}" if self._has_finished(DELEGATED) else "Failed"])
+        if self._may_end_quietly() and not self._has_answered():
+            return Response([QUIET_REPLY])
         if self._has_answered() or task not in self.tasks:
             return Response([f"NOTED-{len(self.messages)}"])
         for name in self.tasks:

@@ -28,6 +28,7 @@ _BECAUSE: Final = {
     "restored": "I was restored from a backup, or moved",
     "moved": "the conversation or its project has changed",
     "overtaken": "a later request has followed it",
+    "unfinished": "the work before it has not finished",
     "late": LATE,
 }
 

@@ -76,6 +76,8 @@ def _list_turn(waiting: Sequence[Any]) -> list[Any]:
     """Return the first retry, and its sender's next ones whose requests have done no work."""
     head, *later = waiting
     turn = [head]
+    if head["caused_by"]:  # of an agent's own turn, for which the later requests wait
+        return turn
     for row in later:
         if row["ghost"] != head["ghost"] or row["key"] != head["key"]:
             continue

@@ -85,8 +85,9 @@ failed AS (
 )
 
 -- name: list_waiting
--- A conversation's retries run one at a time, in the order of their requests, because each may fail
+-- A conversation's retries run one at a time, in the order of their tasks, because each may fail
 -- and wait again. One may be $3 late, not counting the time that it waits for those.
+-- A message that has waited for an agent's own turn fails with it, and so follows that turn's retry.
 SELECT w.*, bridge_conversation_key(w) AS key, f.failed_early,
        EXISTS (SELECT FROM bridge_delegations
                 WHERE terminal_at IS NULL AND queued_behind = f.job_id) AS has_dependents,
@@ -98,21 +99,30 @@ SELECT w.*, bridge_conversation_key(w) AS key, f.failed_early,
                          WHERE t.terminal_at IS NULL AND t.retry_of IS NOT NULL AND t.ghost = w.ghost
                            AND t.state <> 'reply_pending' AND bridge_first_job(t) = w.caused_by
                            AND (t.caused_by IS NULL OR t.seq > w.seq)) THEN 'retried'
+           WHEN f.failed_early AND w.caused_by IS NULL AND ahead.has_given_up THEN 'unfinished'
            WHEN is_next AND greatest(w.retry_at, ahead.ended_at) < statement_timestamp() - $3::interval
                THEN 'late' END) AS obstacle
   FROM obstacles AS o
   JOIN bridge_delegations AS f USING (job_id)
   JOIN bridge_delegations AS w ON w.failed_job = o.job_id AND w.terminal_at IS NULL,
+       LATERAL (SELECT coalesce((SELECT seq FROM bridge_delegations WHERE job_id = w.caused_by),
+                                w.request_seq) AS seq) AS task,
        LATERAL (
            SELECT bool_or(terminal_at IS NULL) AS is_open,
-                  max(terminal_at) FILTER (WHERE attempts > 0) AS ended_at
+                  max(terminal_at) FILTER (WHERE attempts > 0) AS ended_at,
+                  -- The retry of an own turn of this sender's has ended unfinished, and none follows.
+                  bool_or(caused_by IS NOT NULL AND sender = w.sender AND terminal_at > w.created_at
+                          AND reason NOT IN ('answered', 'nothing_to_report') AND continue_at IS NULL
+                          AND retried_by IS NULL AND cause IS DISTINCT FROM 'retried') AS has_given_up
              FROM bridge_delegations AS a
-            WHERE a.failed_job IS NOT NULL AND a.request_seq < w.request_seq AND a.ghost = w.ghost
+            WHERE a.failed_job IS NOT NULL AND a.ghost = w.ghost
               AND bridge_conversation_key(a) = bridge_conversation_key(w)
+              AND (coalesce((SELECT seq FROM bridge_delegations WHERE job_id = a.caused_by),
+                            a.request_seq), a.request_seq) < (task.seq, w.request_seq)
        ) AS ahead,
        LATERAL (SELECT (ahead.is_open OR o.is_undecided) IS NOT TRUE AS is_next) AS turn
  WHERE w.retry_at IS NOT NULL
- ORDER BY w.request_seq;
+ ORDER BY task.seq, w.request_seq;
 
 -- name: lock_waiting
 SELECT FROM bridge_delegations WHERE terminal_at IS NULL AND retry_at IS NOT NULL FOR UPDATE;

@@ -195,7 +195,9 @@ class JobRun:
             for write in writes:
                 await write(connection)
 
-        may_stay_silent = self.job.quiet and reason is Reason.ANSWERED and not artifacts
+        # An automatic retry may find that the agent has finished by itself during the wait.
+        may_be_quiet = self.job.quiet or bool(self.job.start_by_ms and text.strip())
+        may_stay_silent = may_be_quiet and reason is Reason.ANSWERED and not artifacts
         if may_stay_silent and domain.is_quiet_reply(text):
             reason = Reason.NOTHING_TO_REPORT
         is_restored = functools.partial(restores.is_job_restored, self.job.job_id)

@@ -12,9 +12,10 @@ from corral.runner.acp.errors import add_progress, allow_retry
 from corral.runner.acp.machine import effects, events, process_trees
 from corral.runner.acp.machine.events import Event, Scope
 from corral.runner.acp.machine.items import Command, Item, Reported
-from corral.runner.acp.machine.state import Request
+from corral.runner.acp.machine.state import OwnPrompt, Request
 from corral.runner.acp.prompt import Prompt
 from corral.runner.acp.replies import Replies
+from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.work.descriptions import ENDINGS_NOTE, describe_endings
 from corral.runner.acp.work.request_processes import RequestProcesses
@@ -34,6 +35,10 @@ SUBAGENT_POLL_S = 0.02
 REPORT: Final = (
     f"{ENDINGS_NOTE} Check the result, and do what you had planned to do then, such as report on "
     f"it. Repeat no finished step. If you have dealt with it already, reply only {QUIET_REPLY}."
+)
+STOP_NOTE: Final = (
+    f"{unfinished_tasks.NOTE} Your other background work and timers still apply. "
+    f"Use no tool now, and reply only {QUIET_REPLY}."
 )
 
 
@@ -56,7 +61,7 @@ class AgentControl:
         self._processes = processes
         self._replies = replies
         self._log = log
-        self._report: asyncio.Task[None] | None = None
+        self._own_prompt: asyncio.Task[None] | None = None
         self._interruption: asyncio.Task[None] | None = None
 
     def perform(self, effect: effects.AgentEffect) -> Event | None:
@@ -80,7 +85,10 @@ class AgentControl:
                 return events.EndingsChecked(unread, self._session.ends_in_terminal())
             case effects.StartReport(turn, ended, request):
                 text = REPORT.format(ended=describe_endings(ended))
-                self._report = report_errors(asyncio.create_task(self._send(turn, request, text)))
+                report = self._send_report(turn, request, text)
+                self._own_prompt = report_errors(asyncio.create_task(report))
+            case effects.StartStopNote(request):
+                self._own_prompt = report_errors(asyncio.create_task(self._send_stop_note(request)))
             case effects.InterruptTurn():
                 self._interruption = report_errors(asyncio.create_task(self.cancel_turn()))
             case effects.ExpectCost():
@@ -118,29 +126,41 @@ class AgentControl:
         with contextlib.suppress(OSError):
             await self._connection.cancel_turn(self._session.id)
 
-    async def end_report(self) -> None:
-        """End a running report, because a session takes one prompt at a time."""
-        if self._report is not None and not self._report.done():
-            await self.cancel_turn()
-            await asyncio.wait([self._report], timeout=CANCEL_GRACE_S)
-            self._report.cancel()
-            await asyncio.wait([self._report])
+    async def end_own_prompt(self) -> None:
+        """End a prompt of the runner's own, because a session takes one prompt at a time."""
+        task = self._own_prompt
+        if task is None or task.done() or not isinstance(self._driver.state.agent, OwnPrompt):
+            return
+        await self.cancel_turn()
+        await asyncio.wait([task], timeout=CANCEL_GRACE_S)
+        task.cancel()
+        await asyncio.wait([task])
 
-    async def _send(self, turn: Item, request: PrepareRequest, text: str) -> None:
-        """Send a prompt of the runner's own."""
+    async def _send_report(self, turn: Item, request: PrepareRequest, text: str) -> None:
+        error = None
+        try:
+            if not turn.is_stopped:
+                error = await self._send_own_prompt(request, text)
+        finally:
+            self._driver.feed(events.ReportEnded(error))
+
+    async def _send_stop_note(self, request: PrepareRequest) -> None:
+        try:
+            await self._send_own_prompt(request, STOP_NOTE)
+        finally:
+            self._driver.feed(events.StopNoteEnded())
+
+    async def _send_own_prompt(self, request: PrepareRequest, text: str) -> AgentError | None:
         status = Request(sender=request.sender, chat=request.origin)
         prompt = Prompt(self._replies.late.transcript, status)
         plain = replace(request, chat=None)  # without the notes about a person's message
-        failure = None
         try:
-            if not turn.is_stopped:
-                await self._session.send_prompt(prompt, plain, text.encode(errors="replace"))
+            await self._session.send_prompt(prompt, plain, text.encode(errors="replace"))
         except AgentError as error:
-            failure = error
+            return error
         except OSError:
             pass  # the agent is gone, which has its own notice
-        finally:
-            self._driver.feed(events.ReportEnded(failure))
+        return None
 
     def _has_read(self, item: Item) -> bool:
         return isinstance(item, Command) and self._session.has_read(item.call_id)
@@ -185,8 +205,8 @@ class AgentControl:
         self._replies.questions.cancel_pending()
 
     def _kill_program(self) -> None:
-        if self._report is not None:  # its error would pass for the death of the whole agent
-            self._report.cancel()
+        if self._own_prompt is not None:  # its error would pass for the death of the whole agent
+            self._own_prompt.cancel()
         self._connection.program.kill()
 
     async def _kill_all_work(self, *, has_goal: bool) -> None:

@@ -104,7 +104,8 @@ class Observer:
         return events.UsageArrived(
             signs=self.prepare_signs(self.connection.vendor.read_work(update)),
             ends_own_cycle=has_mark(update, Mark.OWN_CYCLE_END),
-            ends_answer="cost" in update and self.replies.current.transcript.has_answer,
+            has_cost="cost" in update,
+            has_answer=self.replies.current.transcript.has_answer,
         )
 
     def _describe_update(self, kind: str, update: dict[str, Any]) -> events.UpdateArrived:

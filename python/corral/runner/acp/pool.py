@@ -141,7 +141,8 @@ class Pool:
             return self._refuse_new_process(request, predecessors)
         if conversation.driver.state.is_claimed:
             return CHANNEL_BUSY
-        if waits.must_wait(conversation.driver.look()) and not request.order.clears:
+        if waits.must_wait(conversation.driver.look(), request):
+            conversation.driver.feed(events.RequestRefused(request))
             return CHANNEL_BUSY
         # While a question is open, other messages wait for its answer.
         if conversation.question is None or request.approval is not None:
@@ -175,7 +176,7 @@ class Pool:
             self._retention.register(channel, request)
         if warm := self.roster.open.get(request.session):
             if warm.question is not None or not self._needs_new_process(warm, channel, request):
-                warm.driver.feed(events.Claimed())
+                warm.driver.feed(events.Claimed(request.turn))
                 if warm.question is not None:  # from here on, it may have been approved
                     self.unanswered.remove(warm.question.approval_id)
                 return warm

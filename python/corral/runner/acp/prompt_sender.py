@@ -21,6 +21,7 @@ from corral.runner.acp.output import retry_notes
 from corral.runner.acp.prompt import Expectations, Prompt
 from corral.runner.acp.recorder import Recorder
 from corral.runner.acp.replies import Replies
+from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.session.command_handlers import run_calls
 from corral.runner.acp.session.live_session import Session
 from corral.runner.acp.shared_commands import CommandGuard
@@ -154,11 +155,13 @@ class PromptSender:
                 return "cancelled" if prompt.is_cancelled else "end_turn"
             request = self._take_follow_up(prompt.follow_up)  # the words of the denial
             text = request.prompt
-        await self.control.end_report()
+        await self.control.end_own_prompt()
         await self.replies.late.wait_until_silent()
         if prompt.is_cancelled:
             return "cancelled"
         self._begin_prompt(prompt, request, text)
+        if not is_slash_command(text):
+            request = self._add_own_progress(prompt, request)
         stop_reason = await self._exchange_prompts(prompt, request, text)
         has_subagents = bool(self.driver.state.inventory.list_items(WorkKind.SUBAGENT))
         if has_subagents and self.observer.has_died():
@@ -199,6 +202,22 @@ class PromptSender:
         if self.plan.schedule_tool:
             prompt.schedule_context = request.schedule_context or prompt.schedule_context
             self.replies.schedules.open(prompt.schedule_context)
+
+    def _add_own_progress(self, prompt: Prompt, request: PrepareRequest) -> PrepareRequest:
+        """Tell a retry what the agent has done by itself since the failure."""
+        channel = self.workplace.channel
+        chat = request.origin
+        progress = unfinished_tasks.read_progress(channel)
+        if progress is None:
+            return request
+        if not chat.retry:
+            unfinished_tasks.erase_progress(channel)
+            return request
+        may_be_quiet = progress.has_replied and bool(chat.start_by_ms)  # no person has asked
+        prompt.transcript.may_be_quiet |= may_be_quiet
+        self.workplace.add_note(progress.compose_note(may_be_quiet=may_be_quiet))
+        # The usual note about a retry says that the work did not finish.
+        return replace(request, chat=replace(chat, retry=False).encode().encode())
 
     async def _exchange_prompts(self, prompt: Prompt, request: PrepareRequest, text: bytes) -> str:
         """Send the text, and then each follow-up that arrives while the agent works."""

@@ -8,7 +8,7 @@ from corral.runner.acp.session import unfinished_tasks
 from corral.runner.acp.work.descriptions import ENDINGS_NOTE, describe_endings
 from corral.runner.acp.work.record import WorkRecord
 from corral.runner.acp.work.shutdowns import CommandHistory
-from corral.runner.acp.work.work_log import Call, WorkLog
+from corral.runner.acp.work.work_log import FAILED, FINISHED, Call, WorkLog
 from corral.runner.acp.workplace import Workplace
 from corral.runner.vendors.work_signs import Result
 
@@ -31,6 +31,14 @@ class Recorder:
                 self.record.store(items)
             case effects.StoreUnfinished(task):
                 unfinished_tasks.store_task(self.workplace.channel, task)
+            case effects.StoreOwnCall(facts, has_failed):
+                call = Call(facts, FAILED if has_failed else FINISHED)
+                call.is_outlived = "background" in facts
+                if call.heading:
+                    line = f"{call.heading}: {call.describe()}."
+                    unfinished_tasks.store_call(self.workplace.channel, line)
+            case effects.StoreOwnReply():
+                unfinished_tasks.store_reply(self.workplace.channel)
             case effects.NoteEndings(ended):
                 self.workplace.keep_note(ENDINGS_NOTE.format(ended=describe_endings(ended)))
             case effects.NoteCommand(command):

@@ -24,7 +24,7 @@ from corral.runner import crashpoints
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.conversation import DENIAL_SETTLE_S, Conversation
 from corral.runner.acp.errors import add_progress, allow_retry, explain_missing_program
-from corral.runner.acp.machine import events
+from corral.runner.acp.machine import events, waits
 from corral.runner.acp.output import retry_notes
 from corral.runner.acp.pool import Pool
 from corral.runner.acp.questions import open_questions
@@ -98,6 +98,8 @@ class AcpRun(BaseRun):
         self._plan = pool.plan
         self._request = request
         self._on_progress = on_progress
+        warm = pool.find_conversation(request.session)
+        self._own_turns_notice = waits.find_notice(warm.driver.state, request) if warm else None
         self._conversation = pool.claim(request)
         # The pool gives no conversation to an answer whose question has been closed.
         self._is_answer = self._conversation is None or self._conversation.question is not None
@@ -129,6 +131,9 @@ class AcpRun(BaseRun):
                 self._pool.work.move(approval.removesuffix(FORM_SUFFIX), self._request.turn)
             work = self._pool.work.read(self._request.turn)
             self._finish(replace(notice(RunOutcome.APPROVAL_EXPIRED, reason), work=work))
+        elif self._own_turns_notice is not None:
+            self._conversation.work.clear()
+            self._finish(self._own_turns_notice)
         else:
             self._task = report_errors(asyncio.create_task(self._run(self._conversation)))
 

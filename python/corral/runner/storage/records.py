@@ -56,6 +56,7 @@ WORK_NOTES: Final = Record[dict[str, list[str]]]("work-notes")  # `notes` for th
 UNANSWERED: Final = Record[dict[str, str]]("unanswered")  # `reason`
 INTERRUPTED: Final = Record[Mapping[str, Sequence[tuple[int, str]]]]("interrupted")  # `lists`
 UNFINISHED: Final = Record[dict[str, str]]("unfinished")  # `task`: that of the latest prompt
+OWN_PROGRESS: Final = Record[Mapping[str, object]]("own-progress")  # `calls` and `replied`
 RETRY_NOTES: Final = Record[dict[str, list[str]]]("retry-notes")  # `notes` or `unseen`
 API_ERRORS: Final = Record[str]("retry-after")  # see `network.api_errors`
 REFUSAL: Final = Record[dict[str, str]]("refusal")  # `session` and `error`
@@ -67,6 +68,7 @@ WITHHELD: Final = Record[dict[str, list[str]]]("withheld")  # `names` that a scr
 OF_SESSION: Final = (
     *(SESSION, CHOICES, USAGE, FILES, START, WORK, UNANSWERED, INTERRUPTED, UNFINISHED),
     *(RETRY_NOTES, API_ERRORS, REFUSAL, HOSTS, REFUSED_HOSTS, MOVED, WORK_NOTES, WITHHELD),
+    OWN_PROGRESS,
 )
 
 PROJECT: Final = Record[Project]("project")

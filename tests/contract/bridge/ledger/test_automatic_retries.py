@@ -36,7 +36,7 @@ CROSS = "\N{CROSS MARK}"
 
 
 def script_failures(agent):
-    """Let "fail A,B" fail with the facts A, and from then on with B. Also: `ok` and `ask`."""
+    """Let "fail A,B" fail with the facts A, and from then on with B. Also: `ok`, `ask`, `quiet`."""
     now_ms = int(time.time() * 1000)
     limit = Failure(resets_at_ms=now_ms + HOUR_MS, safe_stop_ms=now_ms)
     facts = {
@@ -69,7 +69,8 @@ def script_failures(agent):
             return await send(submission)
         names = scripts.setdefault(line, line.split()[0].split(","))
         name = names.pop(0) if names[1:] else names[0]
-        text = {"ok": "reply all done", "ask": "ask x"}.get(name, "fail x")
+        texts = {"ok": "reply all done", "ask": "ask x", "quiet": "reply NOTHING_TO_REPORT"}
+        text = texts.get(name, "fail x")
         response = await send(replace(submission, text=text))
         agent.sends[-1] = submission
         if name not in facts:

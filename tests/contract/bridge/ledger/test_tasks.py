@@ -493,3 +493,39 @@ async def test_a_stop_passes_other_notices(chat):
         )
     due = await chat.ledger.fetch(conversations.SQL["due_notices"], [], 2)
     assert [row["kind"] for row in due] == ["task_stopped", "nothing_to_cancel"]
+
+
+async def fail_behind_own_turn(chat):
+    """Let a message fail unsent with the own turn for which it has waited at the runner."""
+    await chat.start()
+    await chat.ask("reply tests", room=DIRECT)
+    task = chat.agent.sends[0].chat.task
+    await fail(chat, "fail outage,ok")
+    await fail_own_turn(chat, task)
+    assert await chat.ledger.fetchval(WAITING) == 2
+    return task
+
+
+async def test_a_message_that_has_failed_with_an_own_turn_follows_that_turns_retry(chat, stops):
+    task = await fail_behind_own_turn(chat)
+    await make_due(chat)
+    await chat.wait_for_row(IDLE)
+    own_turn, message = chat.agent.sends[2:]
+    assert (own_turn.chat.task, message.text) == (task, "fail outage,ok")
+
+
+async def test_such_a_message_does_not_run_if_that_retry_is_stopped(chat, stops):
+    await fail_behind_own_turn(chat)
+    notice = chat.find_posts("I will keep trying", DIRECT)[-1]
+    await chat.write("!stop", room=DIRECT, **reply(notice["event_id"]))
+    await chat.wait_for_post("the work before it has not finished", DIRECT)
+    assert len(chat.agent.sends) == 2
+
+
+async def test_a_retry_that_finds_its_task_finished_posts_nothing(chat):
+    await chat.start()
+    await fail(chat, "fail outage,quiet")
+    await make_due(chat)
+    assert len(chat.agent.sends) == 2
+    assert not chat.find_posts("NOTHING_TO_REPORT", DIRECT)
+    assert await count_faults(chat) == (0, 0)

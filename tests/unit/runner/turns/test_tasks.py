@@ -4,23 +4,35 @@ import asyncio
 import os
 import signal
 
+import pytest
+
 from corral.core.clock import wall_ms
 from corral.core.wire import work
 from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import Action, Query
 from corral.local.servers.wait import until_true
-from corral.runner.acp.agent_control import AgentControl
+from corral.runner.acp import agent_control
+from corral.runner.acp.session import slash_commands
 from corral.runner.acp.session.unfinished_tasks import NOTE
-from tests.unit.runner.runner_host import WAIT_S
+from corral.runner.protocol.messages import CHANNEL_BUSY, Finished, Go, Prepared, Refused
+from corral.runner.replies.quiet import QUIET_REPLY
+from tests.unit.runner.runner_host import WAIT_S, prepare_request
 from tests.unit.runner.turns.test_background_work import (
     CHANNEL,
     CLAUDE,
+    MOVED,
     SLEEP,
+    TIMER,
+    ask,
     run_call,
     sdk_message,
+    tool_response,
 )
 from tests.unit.runner.turns.test_stops import WORK, is_alive, stop
+
+RUNNING = sdk_message(subtype="session_state_changed", state="running")
+IDLE = sdk_message(subtype="session_state_changed", state="idle")
 
 
 def name_task(task):
@@ -45,7 +57,7 @@ async def test_the_stop_of_a_task_ends_its_work_and_the_agents_reaction(runner, 
     async def cancel_turn(_):
         is_cancelled.set()
 
-    monkeypatch.setattr(AgentControl, "cancel_turn", cancel_turn)
+    monkeypatch.setattr(agent_control.AgentControl, "cancel_turn", cancel_turn)
     await runner.start(command=CLAUDE, late_output=True)
     server = await start_command(runner, "server")
     wake = sdk_message(subtype="session_state_changed", state="running")
@@ -92,3 +104,70 @@ async def test_only_another_task_is_told_to_leave_a_failed_one_alone(runner):
     await runner.start(auto_continue=True)
     assert NOTE in await runner.say("show prompt", **name_task("hello"))
     assert NOTE not in await runner.say("show prompt", **name_task("next"))
+
+
+async def test_the_model_is_told_of_a_stop_before_an_earlier_tasks_timer_fires(runner, monkeypatch):
+    told = runner.folder / "told"
+    monkeypatch.setattr(agent_control, "STOP_NOTE", f"I will leave it.\nsync\ntouch {told}")
+    await runner.start(command=CLAUDE, late_output=True, auto_continue=True)
+    await runner.say(TIMER, **name_task("timer"))
+    await runner.run("error 529", **name_task("push"))
+    assert await stop_task(runner, "push") == []
+    await until_true(told.exists, WAIT_S, "the note")
+    assert await ask(runner, Action.LIST) == [("timer", "Every minute", "running")]
+    assert await runner.say("next", **name_task("next")) == "next"
+    assert not any(
+        b'"completed"' in file.read_bytes() for file in runner.channels.glob("late-*/*/*")
+    )
+
+
+@pytest.mark.parametrize("is_automatic", [True, False])
+async def test_a_retry_learns_what_the_agent_has_done_since_the_failure(
+    runner, monkeypatch, is_automatic
+):
+    monkeypatch.setattr(slash_commands, "LIST_WAIT_S", 0)
+    await runner.start(command=CLAUDE, late_output=True, auto_continue=True)
+    await start_command(runner, "server")
+    await runner.run("error 529", **name_task("push"))
+    own_turn = [RUNNING, run_call("git push"), "Pushed.", IDLE]
+    await runner.say("\n".join(["/steps", "end", *own_turn]), **name_task("push"))
+    assert (await runner.continue_late()).result.reply == b"Pushed."
+
+    start_by_ms = wall_ms() + 60_000 if is_automatic else 0
+    chat = Chat(task="push", retry=True, start_by_ms=start_by_ms).encode().encode()
+    prompt = await runner.say("show prompt", **name_task("push") | {"chat": chat})
+    assert "Finished: ran `git push`." in prompt
+    assert "did not finish" not in prompt
+    assert (QUIET_REPLY in prompt) == is_automatic
+    assert "git push" not in await runner.say("show prompt", **name_task("push") | {"chat": chat})
+
+
+@pytest.mark.parametrize("has_failed", [True, False])
+async def test_a_message_waits_for_an_own_turn_and_fails_with_it_unsent(runner, has_failed):
+    await runner.start(command=CLAUDE, late_output=True, auto_continue=True)
+    ending = sdk_message(type="result", is_error=True, result="overloaded") if has_failed else "ok"
+    began = runner.folder / "began"
+    steps = ["end", RUNNING, "sync", f"touch {began}", "pause", ending, IDLE]
+    await runner.say("\n".join(steps), **name_task("tests"))
+    runner.resume_agent()
+    await until_true(began.exists, WAIT_S, "the own turn")
+    refused = await runner.prepare("push", **name_task("push"))
+    assert refused.reason == CHANNEL_BUSY
+
+    await runner.continue_late()
+    request = prepare_request(refused.turn, prompt=b"push", **name_task("push"))
+    while isinstance(refused, Refused):
+        runner.table.handle(request)
+        refused = await runner.wait_for(Prepared | Refused)
+    runner.table.handle(Go(request.turn, 1))
+    result = (await runner.wait_for(Finished)).result
+    assert result.reply == (b"" if has_failed else b"push")
+    assert (result.failure.nothing_ran, bool(result.failure.safe_stop_ms)) == (has_failed,) * 2
+
+
+async def test_a_command_that_the_agent_has_stopped_does_not_hide_the_next_one(runner):
+    """The runner may look for the first one's processes only when the second one runs."""
+    await runner.start(command=CLAUDE, late_output=True)
+    steps = [run_call("preview", SLEEP, MOVED), tool_response("TaskStop", task_id="b")]
+    await runner.say("\n".join([*steps, run_call("tests", MOVED)]), **name_task("tests"))
+    assert await ask(runner, Action.LIST) == [("command", "tests", "running")]

@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 
 from corral.core.failures.kinds import Leftover
 from corral.core.wire.work import WorkKind
-from corral.runner.acp.machine import commands, effects, events, work
+from corral.runner.acp.machine import commands, effects, events, signs, work
 from corral.runner.acp.machine.events import Cancel, Scope
 from corral.runner.acp.machine.items import Item, Origin, Reported, Stop
 from corral.runner.acp.machine.state import (
@@ -13,9 +13,12 @@ from corral.runner.acp.machine.state import (
     Confirming,
     Ended,
     Guard,
+    OwnTurn,
     Preparing,
+    Reporting,
     Running,
     State,
+    Trailing,
     Uncollected,
     Withdrawn,
 )
@@ -76,11 +79,12 @@ def _end_dependents(state: State, scope: Scope) -> None:
     if scope is Scope.OWN_TURN:
         origin = state.own_origin
         _mark_task(state, origin, Stop.ABANDONED)
+    elif state.request.origin is None:  # it was not sent, so all work is earlier requests'
+        origin = Origin(state.request.sender)
     else:
         origin = state.prompter
         _adopt_earlier_attempts(state)
-        if state.request.origin is not None:
-            _mark_task(state, origin, Stop.STOPPED)
+        _mark_task(state, origin, Stop.STOPPED)
     goals = inventory.list_items(WorkKind.GOAL)
     is_senders = all(goal.origin.sender == origin.sender for goal in goals)
     # The model may have set a goal that shows in no turn yet.
@@ -106,7 +110,7 @@ def _adopt_earlier_attempts(state: State) -> None:
 
 def _mark_task(state: State, origin: Origin, stop: Stop) -> None:
     """Keep the end of the task's work from causing a turn."""
-    for item in state.inventory.unreported:
+    for item in [*state.inventory.unreported, *state.unread_news]:
         if item.origin.shares_task(origin):
             item.raise_stop(stop)
 
@@ -114,6 +118,7 @@ def _mark_task(state: State, origin: Origin, stop: Stop) -> None:
 def await_agent(state: State, event: events.CancelSent) -> None:
     if event.has_ended_commands:
         forbid_tools(state, [state.prompter])
+    _mark_cancelled_work(state, event.cancel.scope)
     if state.is_watched:
         state.emit(effects.AwaitPrompt())
     state.emit(effects.CancelRequests())  # an async form outlives its prompt
@@ -122,8 +127,19 @@ def await_agent(state: State, event: events.CancelSent) -> None:
     state.emit(effects.Then(events.CancelAwaited(event.cancel)))
 
 
+def _mark_cancelled_work(state: State, scope: Scope) -> None:
+    """The request can start work until the agent has stopped. None of it may cause a turn."""
+    origin = state.request.origin
+    if scope is Scope.REQUEST and origin is not None:
+        _mark_task(state, origin, Stop.STOPPED)
+        _guard_reaction(state, origin)
+        if state.failed is not None and state.failed.shares_task(origin):
+            state.untold_stop = state.failed
+
+
 def check_agent(state: State, event: events.CancelAwaited) -> None:
     """An agent that has not stopped in time cannot be used again."""
+    _mark_cancelled_work(state, event.cancel.scope)
     if not state.request.has_stop_reason:
         state.emit(effects.Then(events.CloseRequested()))
         return
@@ -149,7 +165,7 @@ def finish_cancel(state: State, event: events.CancelFinished) -> None:
 
 def _has_work_inside(state: State) -> bool:
     """Whether the latest request has left work that no signal can end."""
-    return any(item.origin is state.prompter for item in state.inventory.reported)
+    return any(item.origin is state.request.origin for item in state.inventory.reported)
 
 
 # ------------------------------------------------------------ shared with stops of background work
@@ -165,7 +181,37 @@ def cancel_subagents(state: State, items: Collection[Item]) -> None:
 def forbid_tools(state: State, stopped: Sequence[Origin]) -> None:
     if state.traits.starts_own_turns:
         state.guard = Guard(state.now.mono_s + REACTION_MAX_S, stopped)
-        state.trigger = stopped[-1]
+        if not isinstance(state.agent, OwnTurn | Reporting):
+            state.last_cause = stopped[-1]
+        if state.forbids_turn:
+            signs.cancel_own_turn(state)
+
+
+def lift_guard(state: State) -> None:
+    """An own turn has ended. If a reaction to the stop is still queued, it begins at once."""
+    guard = state.guard
+    may_react_again = state.is_turn_stopped or state.pending_trigger is not None
+    if guard is not None and may_react_again:
+        state.guard = guard._replace(until_s=min(guard.until_s, state.now.mono_s + work.TRIGGER_S))
+    else:
+        state.guard = None
+    # The agent may report no idle state while a subagent runs, and that one's report is wanted.
+    subagents = state.inventory.list_items(WorkKind.SUBAGENT)
+    has_wanted_subagent = any(not item.is_stopped for item in subagents)
+    if isinstance(state.agent, OwnTurn) and state.is_turn_stopped and has_wanted_subagent:
+        work.remove_items(state, [state.agent.turn])
+        state.agent = Trailing()
+
+
+def _guard_reaction(state: State, origin: Origin) -> None:
+    """Forbid the turn that the end of a stopped task's work is about to cause."""
+    causes = [item.origin for item in state.inventory.items if item.wakes_agent and item.is_stopped]
+    if trigger := state.pending_trigger:
+        causes.append(trigger.item.origin)
+    if isinstance(state.agent, OwnTurn):  # it has overtaken the response to the cancel
+        causes.append(state.cause)
+    if stopped := [cause for cause in causes if cause.shares_task(origin)]:
+        forbid_tools(state, stopped)
 
 
 def forget_goal(state: State, _event: events.GoalCleared) -> None:

@@ -1,7 +1,7 @@
 """End the agent's process, and decide whether the channel must hear of that."""
 
 from corral.core.wire.work import WorkKind
-from corral.runner.acp.machine import commands, effects, events
+from corral.runner.acp.machine import commands, effects, events, work
 from corral.runner.acp.machine.events import Scope
 from corral.runner.acp.machine.state import CloseStep, Closing, State
 
@@ -17,6 +17,8 @@ def begin_close(state: State, event: events.CloseRequested) -> None:
     is_news = not (reason or event.is_expected)
     if is_news and state.would_interrupt(has_exited=has_exited):
         reason = "the agent exited" if has_exited else "the agent was shut down"
+    if not reason:
+        work.keep_unread_news(state)
     step = CloseStep.STOPPING if reason or event.is_expected else CloseStep.EXITING
     state.closing = Closing(step, reason)
     state.emit(effects.ClearTimer(effects.Timer.WAIT), effects.DropQuestion())

@@ -170,7 +170,11 @@ def follow_call(state: State, update: CallUpdate, *, is_listed: bool) -> None:
             _end_call_of(state, item, update)
     if update.is_end and update.id in state.inventory.open_calls:
         listed = state.now.find_listed_call(update.id) if is_listed else None
-        _close_call(state, state.inventory.open_calls.pop(update.id), listed)
+        call = state.inventory.open_calls.pop(update.id)
+        if call.prompt is None and state.awaits_retry:
+            has_failed = update.status == "failed" or bool(update.exit_status)
+            state.emit(effects.StoreOwnCall(call.facts, has_failed))
+        _close_call(state, call, listed)
 
 
 def await_command(state: State, sign: Started) -> None:
@@ -214,6 +218,8 @@ def _close_call(state: State, call: OpenCall, listed: ListedCall | None) -> None
 
 def _find_survivors(state: State, call: OpenCall, listed: ListedCall | None) -> None:
     """Make an item of the processes that outlive a call's report."""
+    if call.background_key:
+        _disown_dismissed(state)
     trees = assign_processes(state)
     if state.inventory.running_calls and state.now.scan is not None:  # some may be those calls'
         sessions = state.now.scan.agent_sessions
@@ -231,6 +237,14 @@ def _find_survivors(state: State, call: OpenCall, listed: ListedCall | None) -> 
             state.emit(effects.MarkOutlived(listed))
             let_settle(state, item)
     work.review(state)
+
+
+def _disown_dismissed(state: State) -> None:
+    """A scan is ahead of the reports. So a short-lived command can get a later one's processes."""
+    for item in state.inventory.commands:
+        is_recent = state.now.wall_ms < item.started_ms + DISMISSAL_MS
+        if item.stop is Stop.DISMISSED and is_recent:
+            _drop_command(state, item)
 
 
 def _disown_recent(state: State) -> None:

@@ -230,6 +230,17 @@ class StoreUnfinished(NamedTuple):
     task: str
 
 
+class StoreOwnCall(NamedTuple):
+    """Keep for a failed task's retry that the agent has made this call by itself since."""
+
+    facts: dict[str, str]
+    has_failed: bool
+
+
+class StoreOwnReply(NamedTuple):
+    """Likewise, that the chat has got its text."""
+
+
 class NoteEndings(NamedTuple):
     """Tell the model of this work's end with its next prompt."""
 
@@ -258,6 +269,8 @@ RecordEffect = (
     | MarkOtherWork
     | StoreWork
     | StoreUnfinished
+    | StoreOwnCall
+    | StoreOwnReply
     | NoteEndings
     | NoteCommand
     | MarkWorking
@@ -312,6 +325,12 @@ class StartReport(NamedTuple):
     request: PrepareRequest
 
 
+class StartStopNote(NamedTuple):
+    """Tell the model in the background that this task was stopped. `StopNoteEnded` follows."""
+
+    request: PrepareRequest
+
+
 class InterruptTurn(NamedTuple):
     """Send `session/cancel` in the background."""
 
@@ -333,6 +352,7 @@ AgentEffect = (
     | DiscardReviews
     | CheckEndings
     | StartReport
+    | StartStopNote
     | InterruptTurn
     | ExpectCost
     | KillProgram

@@ -157,7 +157,8 @@ class SignsArrived(NamedTuple):
 class UsageArrived(NamedTuple):
     signs: Sequence[Sign] = ()
     ends_own_cycle: bool = False
-    ends_answer: bool = False  # it has a cost, and the prompt has text
+    has_cost: bool = False
+    has_answer: bool = False  # the latest prompt has text
 
 
 class PermissionAsked(NamedTuple):
@@ -233,11 +234,23 @@ class ReportPosted(NamedTuple):
     pass
 
 
+class StopNoteEnded(NamedTuple):
+    pass
+
+
 # ------------------------------------------------------------ between requests
 
 
 class Claimed(NamedTuple):
     """A turn has the conversation until it is `Released`."""
+
+    turn: str = ""
+
+
+class RequestRefused(NamedTuple):
+    """The request must wait for an own turn."""
+
+    request: PrepareRequest
 
 
 class TurnEnded(NamedTuple):

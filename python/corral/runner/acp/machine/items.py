@@ -89,13 +89,13 @@ class OpenCall:
 
 
 class Stop(IntEnum):
-    """How far an item is from being wanted. It only rises."""
+    """How far an item is from being wanted."""
 
     NONE = auto()
     ABANDONED = auto()  # its task was stopped, and has left it running
     DISMISSED = auto()  # the agent has asked for its end
     STOPPED = auto()  # by the runner
-    DEFERRED = auto()  # likewise, but it ends only once no other work would end with it
+    DEFERRED = auto()  # likewise, but it has yet to be ended, once no other work would end with it
 
 
 @dataclass(slots=True, eq=False, kw_only=True)

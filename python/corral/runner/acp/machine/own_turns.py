@@ -9,10 +9,18 @@ from typing import Final
 
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine import commands, effects, events, signs, work
-from corral.runner.acp.machine.items import Item, Origin, Stop
-from corral.runner.acp.machine.state import CommandsOnly, Idle, Progress, Reporting, State
-from corral.runner.protocol.messages import PrepareRequest, RunOutcome
-from corral.runner.replies.outcome import AgentError
+from corral.runner.acp.machine.items import Item, Stop
+from corral.runner.acp.machine.state import (
+    CommandsOnly,
+    Idle,
+    OwnPrompt,
+    Reporting,
+    State,
+    Trailing,
+)
+from corral.runner.protocol.messages import PrepareRequest, RunOutcome, RunResult
+from corral.runner.replies.outcome import AgentError, add_facts
+from corral.runner.replies.quiet import is_quiet_word
 from corral.runner.vendors.work_signs import TurnFailed
 
 REPORT_GRACE_S = 30.0  # after its last command has ended, for the agent to react
@@ -40,6 +48,13 @@ def note_output(state: State, event: events.OutputStored) -> None:
     if result.outcome == RunOutcome.AGENT_ERROR:
         state.posted_failure = (result.failure.kind, result.failure.resets_at_ms)
         state.failed = state.cause
+    elif state.awaits_retry and _is_reply(result):
+        state.emit(effects.StoreOwnReply())
+
+
+def _is_reply(result: RunResult) -> bool:
+    text = result.reply.decode(errors="replace")
+    return result.outcome == RunOutcome.COMPLETED and not is_quiet_word(text)
 
 
 def report_silent_turns(state: State) -> None:
@@ -58,8 +73,9 @@ def review_work(state: State) -> None:
 
 
 def report_failure(state: State, sign: TurnFailed) -> None:
-    if not sign.is_own and state.request.expects_failure:
-        state.request.is_end_reported = True  # the request's own notice says it
+    follows_error = isinstance(state.agent, Trailing) and state.failed is not None
+    if not sign.is_own and (state.request.expects_failure or follows_error):
+        state.request.is_end_reported = True  # the error in the response says it
         state.emit(effects.DropEcho(sign.error))
     elif state.is_between_prompts:
         state.emit(effects.DiscardReviews())  # one notice is enough
@@ -67,7 +83,7 @@ def report_failure(state: State, sign: TurnFailed) -> None:
         _explain_error(state, sign.error)
     elif sign.is_own and state.has_late_output:
         state.emit(effects.DropEchoFromReply(sign.error))
-        state.emit(effects.ExplainError(sign.error, state.cause.task))
+        state.emit(effects.ExplainError(sign.error, signs.find_cause(state).task))
 
 
 def report_review_failure(state: State, event: events.ReviewFailed) -> None:
@@ -84,7 +100,11 @@ def post_failure(state: State, event: events.FailureExplained) -> None:
     failure = event.notice.failure
     if state.request.is_running:
         state.held_notice = event.notice
-    elif (failure.kind, failure.resets_at_ms) != state.posted_failure:
+        return
+    # The messages that have waited for the turn fail with it, so that they follow its retry.
+    unsent = add_facts(event.notice, task="", nothing_ran=True, made_progress=False)
+    state.waiting = dict.fromkeys(state.waiting, unsent)
+    if (failure.kind, failure.resets_at_ms) != state.posted_failure:
         state.emit(effects.PostNotice(event.notice))
 
 
@@ -94,7 +114,7 @@ def post_failure(state: State, event: events.FailureExplained) -> None:
 def check_endings(state: State) -> None:
     """Deal with one task's endings, once the agent is idle."""
     inventory = state.inventory
-    if isinstance(state.agent, Reporting) or inventory.list_items(WorkKind.TURN, WorkKind.GOAL):
+    if isinstance(state.agent, OwnPrompt) or inventory.list_items(WorkKind.TURN, WorkKind.GOAL):
         return
     if state.is_interrupted or not inventory.endings.are_due(state.now.wall_ms):
         return
@@ -142,20 +162,15 @@ def _post_endings(state: State, ended: Sequence[Item], remark: str = "") -> None
 
 
 def begin_report(state: State, event: events.ReportReady) -> None:
-    turn = enter_reporting(state, event.ended[0].origin)
-    state.emit(effects.RouteOutput(event.request), effects.UpdateReservation())
-    state.emit(effects.StartReport(turn, event.ended, event.request))
-
-
-def enter_reporting(state: State, origin: Origin) -> Item:
-    """Count the runner's next prompt as an own turn for this request, and return the turn."""
+    origin = event.ended[0].origin
     state.starter = origin
-    state.trigger = origin
+    state.last_cause = origin
     state.unreported_turns += 1
     turn = work.add_item(state, Item(kind=WorkKind.TURN, origin=origin))
     state.agent = Reporting(signs.expect_turn(state), turn)
     work.review(state)
-    return turn
+    state.emit(effects.RouteOutput(event.request), effects.UpdateReservation())
+    state.emit(effects.StartReport(turn, event.ended, event.request))
 
 
 def end_report(state: State, event: events.ReportEnded) -> None:
@@ -173,13 +188,11 @@ def leave_reporting(state: State, _event: events.ReportSettled) -> None:
     agent = state.agent
     if not isinstance(agent, Reporting) or state.closing is not None:
         return
-    state.agent = Idle()
     if state.now.has_died:  # which has its own notice
+        state.agent = Idle()
         return
     inventory = state.inventory
     turn = agent.turn
-    if agent.progress in (Progress.OPEN, Progress.OVERTAKEN):
-        signs.leave_prompt(state, Progress.OPEN)
     commands.adopt_trees(state, commands.assign_processes(state))
     calls = inventory.open_calls.items()
     inventory.open_calls = {key: call for key, call in calls if call.start.is_subagents}

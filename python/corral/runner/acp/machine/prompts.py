@@ -61,11 +61,13 @@ def begin_prompt(state: State, event: events.PromptReady) -> None:
     if not has_older_work:
         state.starter = state.prompter
     state.agent = Answering(signs.expect_turn(state))
+    state.last_cause = None
     state.trigger = None
     state.guard = None
     state.posted_failure = None
     if not event.is_command:
         state.failed = None
+        state.untold_stop = None
     work.publish(state)
     signs.apply_signs(state, event.signs)
 
@@ -144,7 +146,7 @@ def _end_answer(state: State, progress: Progress) -> None:
     commands.adopt_trees(state, commands.assign_processes(state))
     inventory.open_calls.clear()
     inventory.turn_number += 1
-    signs.await_goal_turn(state)
+    signs.await_next_turn(state)
     if state.now.has_died:
         state.agent = Dead()
     else:

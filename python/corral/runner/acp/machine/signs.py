@@ -4,13 +4,12 @@ from collections.abc import Sequence
 
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine import commands, effects, work
-from corral.runner.acp.machine.items import Command, Item, ListedCall, Reported, Stop
+from corral.runner.acp.machine.items import Command, Item, ListedCall, Origin, Reported, Stop
 from corral.runner.acp.machine.state import (
-    Answering,
     Idle,
     OwnTurn,
     Progress,
-    Reporting,
+    Prompted,
     State,
     Trailing,
 )
@@ -38,7 +37,7 @@ def apply_signs(state: State, signs: Sequence[Sign]) -> None:
                 _begin_turn(state)
             case Turn.ENDED:
                 _end_turn(state)
-            case Turn.WAS_TIMED if not isinstance(state.agent, Answering | Reporting):
+            case Turn.WAS_TIMED if not isinstance(state.agent, Prompted):
                 _note_timer(state)
     work.review(state)
 
@@ -102,13 +101,18 @@ def _settle_call(state: State, sign: Ended, listed: ListedCall) -> None:
         survivor.counts_from_ms = survivor.settles_ms
 
 
+def _list_due_timers(state: State) -> list[Reported]:
+    """Return the timers that fire once and whose time has come, oldest first."""
+    due = [item for item in state.inventory.reported if 0 < item.due_ms <= state.now.wall_ms]
+    return sorted(due, key=lambda timer: timer.due_ms)
+
+
 def _note_timer(state: State) -> None:
     """A timer has fired. One that came with a restored session shows only now."""
     inventory = state.inventory
     now_ms = state.now.wall_ms
-    timers = [item for item in inventory.reported if item.kind is WorkKind.TIMER]
-    if due := [timer for timer in timers if 0 < timer.due_ms <= now_ms]:
-        inventory.items.remove(min(due, key=lambda timer: timer.due_ms))
+    if due := _list_due_timers(state):
+        inventory.items.remove(due[0])
     elif WorkKind.TIMER not in inventory.reported_kinds:
         _find_or_add(state, _UNKNOWN_TIMER).expires_ms = now_ms + UNKNOWN_TIMER_MS
 
@@ -124,14 +128,17 @@ def expect_turn(state: State) -> Progress:
 def leave_prompt(state: State, progress: Progress) -> None:
     """Enter the phase that follows the response to a prompt."""
     if progress is Progress.OVERTAKEN:
-        _begin_own_turn(state)
+        _begin_own_turn(state)  # the trigger stays, since it may be younger than that turn
     elif progress is Progress.OPEN:
         state.agent = Trailing()
     else:
         state.agent = Idle()
 
 
-def await_goal_turn(state: State) -> None:
+def await_next_turn(state: State) -> None:
+    """At a turn's end, give a goal or an overdue timer the time to start the next one."""
+    for timer in _list_due_timers(state):
+        timer.expires_ms = max(timer.expires_ms, state.now.wall_ms + GOAL_PAUSE_MS)
     goal = state.inventory.find_reported(GOAL_KEY)
     if goal is None:
         return
@@ -147,31 +154,62 @@ def _begin_turn(state: State) -> None:
     agent = state.agent
     if isinstance(agent, Idle):
         _begin_own_turn(state)
-    elif isinstance(agent, Answering | Reporting):
+        state.trigger = None
+    elif isinstance(agent, Prompted):
         has_answered = agent.progress is Progress.ENDED
         agent.progress = Progress.OVERTAKEN if has_answered else Progress.OPEN
 
 
 def _begin_own_turn(state: State) -> None:
-    state.agent = OwnTurn()
+    causes = _list_causes(state)
+    trigger = state.pending_trigger
+    state.last_cause = find_cause(state)
     state.unreported_turns += 1
+    turn = Item(kind=WorkKind.TURN, origin=state.own_origin)
+    state.agent = OwnTurn(turn, trigger.news if trigger else ())
     if state.traits.pursues_goals_alone:
         _find_or_add(state, _UNKNOWN_GOAL).expires_ms = 0
     else:
-        work.add_item(state, Item(kind=WorkKind.TURN, origin=state.own_origin))
+        work.add_item(state, turn)
+    # A stopped timer or subagent stays alive while other work needs the agent's program.
+    is_unwanted = bool(causes) and all(item.is_stopped for item in causes)
+    if is_unwanted or state.forbids_turn:
+        cancel_own_turn(state)
+
+
+def find_cause(state: State) -> Origin:
+    """Return whose work has started the own turn that begins now."""
+    causes = _list_causes(state)
+    return causes[0].origin if causes else state.cause
+
+
+def _list_causes(state: State) -> Sequence[Item]:
+    """Return the items that can have started a turn now, the likeliest first."""
+    if trigger := state.pending_trigger:
+        return [trigger.item]
+    if due := _list_due_timers(state):
+        return [item for item in due if item.is_stopped] or due
+    return [item for item in state.inventory.reported if item.sign.repeats]
+
+
+def cancel_own_turn(state: State) -> None:
+    if isinstance(state.agent, OwnTurn):
+        state.agent.turn.raise_stop(Stop.STOPPED)
+        state.emit(effects.InterruptTurn())
+        work.keep_news(state, state.agent.news)  # of other tasks, which it would have reported on
 
 
 def _end_turn(state: State) -> None:
-    if isinstance(state.agent, Answering | Reporting):
+    if isinstance(state.agent, Prompted):
         state.agent.progress = Progress.ENDED
         return
+    inventory = state.inventory
+    if inventory.running_calls:
+        commands.adopt_trees(state, commands.assign_processes(state))
     if isinstance(state.agent, Trailing | OwnTurn):
         state.agent = Idle()
-    inventory = state.inventory
     if inventory.list_items(WorkKind.TURN):
         inventory.owes_report = False
     inventory.items = inventory.lasting
-    if inventory.running_calls:
-        commands.adopt_trees(state, commands.assign_processes(state))
     inventory.turn_number += 1
-    await_goal_turn(state)
+    await_next_turn(state)

@@ -19,9 +19,10 @@ So has the agent, which also works without a request:
 | --- | --- | --- | --- |
 | `Idle` | runs no turn; background work may go on | | any but `Trailing` and `Dead` |
 | `Answering` | works on a request's prompt | its turn | `Idle`, `Trailing`, `OwnTurn`, `Dead` |
-| `Reporting` | works on a prompt of the runner's | its turn | `Idle`, `Trailing`, `OwnTurn` |
-| `Trailing` | has responded, but not ended that turn | | `Idle`, `Answering`, `Reporting` |
-| `OwnTurn` | has started a turn by itself | | `Idle`, `Answering`, `Reporting` |
+| `Reporting` | was told that work has ended | its turn | `Idle`, `Trailing`, `OwnTurn` |
+| `Informing` | was told that a task is stopped | its turn | `Idle`, `Trailing` |
+| `Trailing` | has responded, but not ended that turn | | `Idle`, or any with a prompt |
+| `OwnTurn` | has started a turn by itself | its cause | `Idle`, `Trailing`, `Answering` |
 | `Dead` | has died during a prompt | | |
 | `CommandsOnly` | has lost its program to a stop | | |
 
@@ -175,12 +176,18 @@ class Reporting:
     turn: Item
 
 
+@dataclass(slots=True)
+class Informing:
+    progress: Progress
+
+
 class Trailing(NamedTuple):
     pass
 
 
 class OwnTurn(NamedTuple):
-    pass
+    turn: Item  # not in the inventory if it is for a goal, or was stopped
+    news: Sequence[Item] = ()  # the ended work that has started it
 
 
 class Dead(NamedTuple):
@@ -191,7 +198,9 @@ class CommandsOnly(NamedTuple):
     pass
 
 
-AgentPhase = Idle | Answering | Reporting | Trailing | OwnTurn | Dead | CommandsOnly
+OwnPrompt = Reporting | Informing
+Prompted = Answering | Reporting | Informing
+AgentPhase = Idle | Prompted | Trailing | OwnTurn | Dead | CommandsOnly
 
 
 class CloseStep(IntEnum):
@@ -218,6 +227,14 @@ class Guard(NamedTuple):
     stopped: Sequence[Origin]
 
 
+class Trigger(NamedTuple):
+    """The end of some work, to which the agent may react with its next own turn."""
+
+    item: Item
+    until_s: float  # infinite while a turn runs
+    news: Sequence[Item] = ()  # what has ended after the turn that started it
+
+
 @dataclass(slots=True)
 class State:
     """One conversation. Queries answer for the moment `now`, which is that of the last event."""
@@ -233,10 +250,14 @@ class State:
     # Whose work it is:
     prompter: Origin = field(default_factory=Origin)  # of the latest prompt
     starter: Origin = field(default_factory=Origin)  # of what the agent does between prompts
-    trigger: Origin | None = None  # of the ended item to which the agent may react
+    last_cause: Origin | None = None  # of the latest own turn, or of work that has ended since
+    trigger: Trigger | None = None
     # Failures:
     failure_count: int = 0  # of requests in a row
     failed: Origin | None = None  # a turn of it has failed, and only commands have followed
+    untold_stop: Origin | None = None  # that task was stopped, and the model does not know
+    # The turns that wait for an own turn, each with the notice that it gets if that has failed.
+    waiting: dict[str, RunResult | None] = field(default_factory=dict)
     held_notice: RunResult | None = None  # of an own turn; it follows the running prompt's reply
     posted_failure: tuple[str, int] | None = None  # kind and reset, if that was the last message
     # Own turns:
@@ -272,7 +293,7 @@ class State:
 
     @property
     def is_turn_open(self) -> bool:
-        if isinstance(self.agent, Answering | Reporting):
+        if isinstance(self.agent, Prompted):
             return self.agent.progress in (Progress.OPEN, Progress.OVERTAKEN)
         return isinstance(self.agent, Trailing | OwnTurn)
 
@@ -288,12 +309,32 @@ class State:
     @property
     def cause(self) -> Origin:
         """The request whose work has caused the agent's latest own turn, as far as is known."""
-        return self.trigger or self.starter
+        return self.last_cause or self.failed or self.starter
+
+    @property
+    def pending_trigger(self) -> Trigger | None:
+        """The trigger, if the agent may yet start a turn for it."""
+        if self.trigger is None or self.now.mono_s >= self.trigger.until_s:
+            return None
+        return self.trigger
+
+    @property
+    def unread_news(self) -> list[Item]:
+        """The ended work that the agent has tracked, and on which it has yet to report."""
+        news = list(self.agent.news) if isinstance(self.agent, OwnTurn) else []
+        if trigger := self.pending_trigger:
+            news += trigger.news
+        return news
 
     @property
     def own_origin(self) -> Origin:
         """Of work that begins between prompts. It belongs to the person who approves it."""
         return self.cause if self.cause.sender == self.starter.sender else self.starter
+
+    @property
+    def awaits_retry(self) -> bool:
+        """Whether a retry may come, which must learn what the agent does by itself until then."""
+        return self.failed is not None and self.settings.auto_continue
 
     @property
     def forbids_tools(self) -> bool:
@@ -302,7 +343,14 @@ class State:
     @property
     def forbids_turn(self) -> bool:
         """Whether a turn that the agent starts now is its reaction to a stop."""
-        return self.guard is not None and self.forbids_tools and self.cause in self.guard.stopped
+        if self.guard is None or not self.forbids_tools:
+            return False
+        return any(self.cause.shares_task(origin) for origin in self.guard.stopped)
+
+    @property
+    def is_turn_stopped(self) -> bool:
+        """Whether the agent works without a request, and was told to stop."""
+        return isinstance(self.agent, OwnTurn | Reporting) and self.agent.turn.is_stopped
 
     @property
     def is_interrupted(self) -> bool:
@@ -310,7 +358,7 @@ class State:
         # Once a cancelled prompt has ended, a request may come from background work.
         if self.request.is_cancelled and not self.is_between_prompts:
             return True
-        if self.forbids_tools:
+        if self.forbids_tools or self.is_turn_stopped:
             return True
         return self.request.follow_up is not None or self.closing is not None
 
@@ -324,7 +372,7 @@ class State:
     @property
     def earlier_work(self) -> list[Item]:
         """What requests before the latest have left."""
-        return [item for item in self.inventory.lasting if item.origin is not self.prompter]
+        return [item for item in self.inventory.lasting if item.origin is not self.request.origin]
 
     @property
     def has_running_work(self) -> bool:

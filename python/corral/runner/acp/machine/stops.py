@@ -4,10 +4,19 @@ from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 
 from corral.core.wire.work import LOOPS, Action, Fate, WorkKind
-from corral.runner.acp.machine import cancels, commands, effects, events, own_turns, work
+from corral.runner.acp.machine import (
+    cancels,
+    commands,
+    effects,
+    events,
+    own_turns,
+    signs,
+    stop_notes,
+    work,
+)
 from corral.runner.acp.machine.events import StopOrder
 from corral.runner.acp.machine.items import Command, Item, Stop
-from corral.runner.acp.machine.state import CommandsOnly, State
+from corral.runner.acp.machine.state import CommandsOnly, OwnTurn, State
 
 WORK_STOPPED = "its background work was stopped"
 _INSIDE_PROGRAM = frozenset({WorkKind.SUBAGENT, WorkKind.TIMER})
@@ -58,17 +67,29 @@ def apply_order(state: State, event: events.StopOrdered) -> None:
         state.retired_ms = max(state.retired_ms, order.query.before_ms)
     state.inventory.endings.take(lambda item: _is_meant(item, order))
     chosen = select_items(state.inventory.items, order)
-    may_revive = _may_revive_task(state, order)
+    _stop_reactions(state, order)
+    may_revive = False
+    if stop_notes.is_left_open(state, order):
+        stop_notes.note_stop(state)
+        may_revive = any(item.wakes_agent for item in state.inventory.items)
     if chosen or may_revive:
         _end_items(state, chosen, forbids_turns=may_revive)
+    else:
+        stop_notes.send_note(state)
 
 
-def _may_revive_task(state: State, order: StopOrder) -> bool:
-    """Whether work could start a turn while the history ends in the stopped task's error."""
-    if order.query.action is not Action.STOP_TASK or state.failed is None:
-        return False
-    is_latest = state.prompter.belongs_to(order.task) or state.cause.belongs_to(order.task)
-    return is_latest and any(item.wakes_agent for item in state.inventory.items)
+def _stop_reactions(state: State, order: StopOrder) -> None:
+    """Stop the own turn that the work has caused, or is about to cause, by its end."""
+    for item in select_items(state.unread_news, order):
+        item.raise_stop(Stop.STOPPED)
+    trigger = state.pending_trigger
+    if trigger is not None and _is_meant(trigger.item, order):
+        cancels.forbid_tools(state, [trigger.item.origin])
+    if isinstance(state.agent, OwnTurn) and not _is_meant(state.agent.turn, order):
+        # The turn itself is another person's, who approves its calls.
+        as_caused = Item(kind=WorkKind.TURN, origin=state.cause)
+        if state.traits.starts_own_turns and _is_meant(as_caused, order):
+            signs.cancel_own_turn(state)
 
 
 def expect_kill(state: State, event: events.KillAnnounced) -> None:
@@ -85,6 +106,8 @@ def end_deferred(state: State) -> None:
     deferred = [item for item in state.inventory.items if item.stop is Stop.DEFERRED]
     if deferred and _choose_method(state, deferred) is not Method.IN_PLACE:
         _end_items(state, deferred)
+    elif late_commands := [item for item in deferred if isinstance(item, Command)]:
+        _end_items(state, late_commands)
 
 
 def _choose_method(state: State, chosen: Sequence[Item], *, forbids_turns: bool = False) -> Method:
@@ -110,7 +133,7 @@ def _would_cause_turn(state: State, kinds: set[WorkKind]) -> bool:
 
 def _end_items(state: State, chosen: Sequence[Item], *, forbids_turns: bool = False) -> None:
     for item in chosen:
-        item.raise_stop(Stop.STOPPED)
+        item.stop = Stop.STOPPED
     question = state.now.question
     is_busy = state.is_claimed or (question is not None and not question.is_late)
     method = Method.IN_PLACE
@@ -122,6 +145,7 @@ def _end_items(state: State, chosen: Sequence[Item], *, forbids_turns: bool = Fa
         return
     if method is Method.PROGRAM and question is None:
         _end_program(state)
+    stop_notes.send_note(state)  # before the end of a command can start a turn
     kinds = {item.kind for item in chosen}
     if WorkKind.GOAL in kinds and state.traits.pursues_goals_alone:
         state.emit(effects.ClearGoal())
@@ -137,7 +161,9 @@ def _has_turn(items: Sequence[Item]) -> bool:
 
 def _end_program(state: State) -> None:
     """End the agent's program, with its subagents and timers. Only its commands go on."""
+    work.keep_unread_news(state)
     state.agent = CommandsOnly()
+    state.inventory.open_calls.clear()
     state.emit(effects.KillProgram(), effects.FreeSession())
     items = state.inventory.items
     for item in items:

@@ -3,9 +3,24 @@
 from collections.abc import Sequence
 
 from corral.core.wire.work import WorkKind
-from corral.runner.acp.machine import commands, effects, events, own_turns, work
+from corral.runner.acp.machine import (
+    cancels,
+    commands,
+    effects,
+    events,
+    own_turns,
+    stop_notes,
+    work,
+)
 from corral.runner.acp.machine.signs import apply_signs
-from corral.runner.acp.machine.state import Answering, CloseStep, CommandsOnly, OwnCycle, State
+from corral.runner.acp.machine.state import (
+    Answering,
+    CloseStep,
+    CommandsOnly,
+    Informing,
+    OwnCycle,
+    State,
+)
 from corral.runner.replies.markdown import format_duration
 from corral.runner.vendors.work_signs import Sign, Started, Turn, TurnFailed
 
@@ -13,9 +28,12 @@ from corral.runner.vendors.work_signs import Sign, Started, Turn, TurnFailed
 def route_update(state: State, event: events.UpdateArrived) -> None:
     if state.request.is_running:
         _add_to_prompt(state, event)
-    elif event.kind == "tool_call" and state.forbids_tools:
+    elif isinstance(state.agent, Informing) and not _is_from_subagent(event):
+        if event.kind == "tool_call":
+            state.emit(effects.InterruptTurn())
+    elif event.kind == "tool_call" and _is_call_forbidden(state, event):
         state.emit(effects.InterruptTurn())
-    elif event.kind == "agent_message_chunk" and state.forbids_turn:
+    elif event.kind == "agent_message_chunk" and (state.forbids_turn or state.is_turn_stopped):
         pass  # its comment on the stop was faster than the cancel
     elif _listens_between_prompts(state):
         if event.kind == "notice" and state.has_background_work:
@@ -24,6 +42,14 @@ def route_update(state: State, event: events.UpdateArrived) -> None:
         state.emit(effects.Then(events.UpdateListed(event, is_listed=False)))
     elif event.kind.endswith(("_chunk", "tool_call")):
         state.emit(effects.CountReplay())
+
+
+def _is_call_forbidden(state: State, event: events.UpdateArrived) -> bool:
+    return state.forbids_tools or (state.is_turn_stopped and not _is_from_subagent(event))
+
+
+def _is_from_subagent(event: events.UpdateArrived) -> bool:
+    return event.call is not None and event.call.is_subagents
 
 
 def _listens_between_prompts(state: State) -> bool:
@@ -75,24 +101,25 @@ def route_signs(state: State, event: events.SignsArrived) -> None:
 def apply_usage(state: State, event: events.UsageArrived) -> None:
     """Use a `usage_update` to tell the end of the agent's own work from the prompt's."""
     apply_signs(state, event.signs)
+    if event.has_cost:
+        stop_notes.end_cycle(state)
     agent = state.agent
     if event.ends_own_cycle and not state.request.is_running:
-        state.guard = None
+        cancels.lift_guard(state)
         state.emit(effects.EndMessage(), effects.Then(events.ActivitySeen()))
     elif not isinstance(agent, Answering):
         return
     elif event.ends_own_cycle:
         if agent.own_cycle is OwnCycle.POSSIBLE:
             agent.own_cycle = OwnCycle.ENDED
-    elif event.ends_answer:
+    elif event.has_cost and event.has_answer:  # the prompt's cycle has ended
         agent.own_cycle = OwnCycle.IMPOSSIBLE
 
 
 def _react(state: State, signs: Sequence[Sign]) -> None:
     """Act on signs that the inventory has, and tell the chat what they mean for it."""
-    is_own_turn = Turn.STARTED in signs and not state.request.is_running
-    if is_own_turn and state.forbids_turn:
-        state.emit(effects.InterruptTurn())
+    if isinstance(state.agent, Informing):
+        return
     for sign in signs:
         match sign:
             case Started(kind=WorkKind.TIMER):

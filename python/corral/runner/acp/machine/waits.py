@@ -1,18 +1,47 @@
 """Wait between turns: for an answer, for background work, or until the idle timeout."""
 
 from corral.core.wire.decisions import EXPIRED
-from corral.runner.acp.machine import effects, events, own_turns, stops, work
+from corral.core.wire.work import WorkKind
+from corral.runner.acp.machine import effects, events, own_turns, stop_notes, stops, work
 from corral.runner.acp.machine.state import Reporting, State, Uncollected
+from corral.runner.protocol.messages import PrepareRequest, RunResult
 from corral.runner.replies.markdown import format_duration
 
 BACKGROUND_SCAN_S = 2.0
 FIRST_SCAN_S = 0.05
+WAITING_MAX = 64
 EXITED = "the agent stopped"
 
 
-def must_wait(state: State) -> bool:
-    """Whether a new request must wait for the turn that runs."""
-    return isinstance(state.agent, Reporting) and state.now.question is None
+def must_wait(state: State, request: PrepareRequest) -> bool:
+    """Whether a request must wait for the turn that the agent runs without one."""
+    order = request.order
+    if state.now.question is not None or order.clears:
+        return False
+    if isinstance(state.agent, Reporting):
+        return True
+    # The turn may fail, and its retry comes first. With a subagent it may last for hours.
+    is_short = not state.inventory.list_items(WorkKind.SUBAGENT)
+    has_own_turn = bool(state.inventory.list_items(WorkKind.TURN)) and is_short
+    is_for_model = bool(order.text or request.attachments)
+    return has_own_turn and is_for_model and state.settings.auto_continue
+
+
+def note_refusal(state: State, event: events.RequestRefused) -> None:
+    if event.request.origin.start_by_ms:  # an automatic retry has its place in the order
+        return
+    state.waiting.setdefault(event.request.turn, None)
+    if len(state.waiting) > WAITING_MAX:
+        del state.waiting[next(iter(state.waiting))]
+
+
+def find_notice(state: State, request: PrepareRequest) -> RunResult | None:
+    """Return the notice for a request that must not run, since the turn before it has failed."""
+    notice = state.waiting.get(request.turn)
+    if notice is None or state.failed is None:
+        return None
+    has_retry = bool(notice.failure.safe_stop_ms)
+    return notice if has_retry or request.sender == state.failed.sender else None
 
 
 def has_results_to_lose(state: State) -> bool:
@@ -20,7 +49,8 @@ def has_results_to_lose(state: State) -> bool:
     return state.has_open_work or isinstance(state.request.phase, Uncollected)
 
 
-def claim(state: State, _event: events.Claimed) -> None:
+def claim(state: State, event: events.Claimed) -> None:
+    state.waiting.pop(event.turn, None)
     state.released_s = None
     state.emit(effects.ClearTimer(effects.Timer.WAIT))
 
@@ -52,6 +82,7 @@ def note_activity(state: State, _event: events.ActivitySeen | events.PermissionA
 
 def _ask_and_wait(state: State) -> None:
     """Ask a question that no turn will ask, and then set the timer."""
+    stop_notes.send_note(state)
     if state.now.question is None and state.has_late_output:
         state.emit(effects.AskLate())
     state.emit(effects.Then(events.QuestionsAsked()))
