@@ -60,8 +60,8 @@ def _has_passed_own_turn(night: Evidence) -> bool:
 
 def check_order(night: Evidence) -> Iterator[str]:
     early = night.before(night.select("answered", "main").first_at)
-    # After a stop, `!retry` may ask for the withdrawn messages.
-    is_resent = early.after(early.search(STOPPED).first_at).select("did", "!retry")
+    # After a stop, `!retry` may ask for the withdrawn messages, and a new one is meant to run.
+    is_resent = early.after(early.search(STOPPED).first_at).select("did", "!retry", "queued")
     unfinished = early.before(early.select("finished", "main_push").first_at)
     if unfinished.select("asked", "queued_push") and not is_resent:
         yield "the queued message ran on an unfinished task"
