@@ -19,6 +19,7 @@ from corral.core.diagnosis.findings import Finding
 from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
 from corral.core.system import sockets
+from corral.core.system.allocator import trim_heap
 from corral.core.text import storable
 from corral.runner.active_runs import RunTable
 from corral.runner.environment import Inheritance
@@ -126,6 +127,7 @@ class _Runner:
         runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
         gc.freeze()  # so that a forked child copies fewer pages
+        trim_heap()  # the imports have left free pages
         await self._open_desk(starter)
         await server.start(runs.handle)
         starter.send_late_output(server.send)

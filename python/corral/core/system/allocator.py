@@ -27,10 +27,10 @@ async def keep_releasing_memory() -> None:
     while True:
         await asyncio.sleep(RELEASE_EVERY_S)
         gc.collect()
-        _trim_heap()
+        trim_heap()
 
 
-def _trim_heap() -> None:
+def trim_heap() -> None:
     """Return the heap's free pages to the system. Does nothing without glibc.
 
     asyncio allocates 256 KiB for each read from a socket, and shrinks the block afterwards. That
