@@ -48,6 +48,11 @@ rec {
   isAcp = agent: ((sourceOf agent).runner.kind or null) == "acp";
   sharesFiles = agent: isAcp agent && !(cowboy.agents.${agent.name}.isolate or false);
   hasScheduleTool = agent: (sourceOf agent).schedule_tool or false && isAcp agent;
+  followsPulls =
+    agent:
+    lib.any (project: (project.token_env or null) != null && (project.follow or null) != "off") (
+      lib.attrValues ((sourceOf agent).runner.projects or { })
+    );
 
   isChat =
     agent:
@@ -93,6 +98,7 @@ rec {
       shared_files = if sharesFiles options then true else null;
       kind = kindOf options;
       missing_commands = if isAcp options then missingCommands options else null;
+      follows_pulls = if followsPulls options then true else null;
     };
 
   metricsDirectory = config.services.cowboy.metrics.directory;

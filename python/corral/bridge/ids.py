@@ -54,6 +54,11 @@ def context(job_id: str) -> str:
     return hex_id("corral.bridge.context/1", job_id)
 
 
+def pull_context(ghost: str, conversation: str) -> str:
+    """The A2A context id of the follow-up turns that share a conversation (32 hex digits)."""
+    return hex_id("corral.bridge.pull-context/1", ghost, conversation)
+
+
 def matrix_txn(stage: Stage, slot: int, job_id: str, ghost: str) -> str:
     """The Matrix transaction id of an outgoing event (64 hex digits).
 

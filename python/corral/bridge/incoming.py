@@ -242,6 +242,8 @@ class NoticeKind(StrEnum):
     COMMAND_REPLY = "command_reply"  # likewise; the agent's, to a command during a turn
     BEHIND_QUESTION = "behind_question"  # likewise
     OFFER = "offer"  # likewise; of `corral handoff`, for its sender's direct chat
+    PULL_STOP = "pull_stop"  # likewise; the reply to a stop of a pull request's follow-ups
+    PULLS = "pulls"
     ALERT = "alert"  # likewise; it never expires
     # These end background work, and are posted only if there was some.
     END_LOOPS = "end_loops"  # after NEW or GUEST
@@ -272,7 +274,7 @@ class RoomNotice:
     edited_ms: int | None = None  # set if `command` comes from an edit of this time
     by_power: bool = False  # the sender's power level allows pausing other people's schedules
     named_jobs: tuple[str, ...] = ()  # its text is followed by a list of their messages
-    refers_to: str | None = None  # the event that a bare `!now` replies to
+    refers_to: str | None = None  # the event that a bare `!now` or a PULL_STOP replies to
     body: str | None = None  # its Markdown, which must not repeat anybody's text
     any_agent: bool = False  # its message named none of the room's several agents
 

@@ -19,11 +19,12 @@ class Origin(StrEnum):
     SCHEDULE = "schedule"
     WEBHOOK = "webhook"
     LATE = "late"  # output that an agent sent after its turn
+    PULL = "pull"  # a follow-up turn on a pull request, or a retry of one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OriginRules:
-    """In `payer` and `header`, `{owner}` is the job's owner and `{name}` its schedule or hook."""
+    """In `payer` and `header`, `{owner}` is the job's owner and `{name}` its origin's name."""
 
     has_event: bool = False  # a Matrix message started it, and its posts reply to that
     can_wait: bool = False  # it is offered again, so it also waits while people fill the queue
@@ -64,4 +65,10 @@ RULES_OF: Final[Mapping[str, OriginRules]] = {
     ),
     Origin.WEBHOOK: OriginRules(payer="webhook:{name}", header="Webhook {name}:", needs_reply=True),
     Origin.LATE: OriginRules(queue_headroom=QUEUE_HEADROOM, payer=None),
+    Origin.PULL: OriginRules(
+        queue_headroom=QUEUE_HEADROOM // 2,
+        acts_for_owner=True,
+        header="Pull request {name}:",
+        needs_reply=True,
+    ),
 }

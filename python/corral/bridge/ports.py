@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 from corral.core.chat.commands import AgentKind
 from corral.core.wire.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
 from corral.core.wire.chats import Chat
+from corral.core.wire.pulls import PullEvent
 from corral.core.wire.status_facts import Failure, Todo
 from corral.core.wire.waits import Wait
 
@@ -195,6 +196,7 @@ class Card:
     declared_kind: AgentKind | None = field(default=None, compare=False)
     missing_commands: tuple[str, ...] = field(default=(), compare=False)
     has_background_work: bool = field(default=False, compare=False)  # see `core.wire.work`
+    follows_pulls: bool = field(default=False, compare=False)  # see `core.wire.pulls`
 
     @property
     def agent_kind(self) -> AgentKind | None:
@@ -250,6 +252,8 @@ class LateTask:
     follows_message: str
     after_reply: bool
     user: str
+    pull_event: PullEvent | None = None
+    pull_notice: str = ""  # that event's text
 
 
 class LateOutput(Protocol):

@@ -35,6 +35,7 @@ from corral.bridge.intake.invites import InviteHandler
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.intake.mentions import Ghosts
+from corral.bridge.intake.pull_overview import PullOverview
 from corral.bridge.intake.room_notices import RoomNotices
 from corral.bridge.intake.timed_retries import admit_retry, read_request
 from corral.bridge.ledger import automatic_retries, conversations, declared, restores
@@ -438,6 +439,9 @@ class Bridge:
         names = {key: profiles[key].name for key in settings.agents}
         notices.work = WorkNotices(
             queries=queries, client=rooms, policy=policy, names=names, is_admin=is_admin
+        )
+        notices.pulls = PullOverview(
+            queries=queries, directory=directory, policy=policy, names=names
         )
         lookups = Lookups(rooms, directory, store)
         addressing = Addressing(self._users, policy, self._rules, store, lookups, cards, queries)

@@ -7,6 +7,7 @@ from typing import Any, Final
 from corral import __version__
 from corral.core.chat.commands import AgentKind
 from corral.core.wire import a2a, commands, waits
+from corral.core.wire.pulls import PULLS_URI
 from corral.core.wire.schedule_requests import CONTEXT_KEY
 from corral.core.wire.steering import STEERING_URI
 from corral.core.wire.work import WORK_URI
@@ -29,6 +30,7 @@ class Profile:
     prompt_max_bytes: int | None = None
     kind: AgentKind | None = None
     missing_commands: Sequence[str] = ()
+    follows_pulls: bool = False
 
 
 def build_card(
@@ -58,6 +60,9 @@ def build_card(
     if profile.kind is AgentKind.ACP or profile.approval_timeout_s:  # no other kind has that
         about = "A steering message can list or end the work that goes on outside its tasks."
         extensions.append(_build_extension(WORK_URI, about, {}))
+    if profile.follows_pulls:
+        about = "Late tasks report on pull requests, and a steering message can list them."
+        extensions.append(_build_extension(PULLS_URI, about, {}))
     extensions.append(_describe_commands(profile))
     extensions += _describe_limits(profile, wait_timeout_s)
     if profile.schedule_tool:

@@ -26,6 +26,7 @@ from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 from corral.core.wire.a2a import NOTHING_RAN
 from corral.core.wire.chats import Chat, derive_channel
+from corral.core.wire.pulls import PullEvent
 from corral.core.wire.waits import STARTED, Stopped, Wait, parse_wait
 
 _SEALED: Final = b"key1"  # starts a keyed fingerprint
@@ -195,6 +196,7 @@ class Answer:
     phase: str = ""  # set if the entry only reports a wait or the start
     stopped: Stopped | None = None  # of a cancelled turn
     facts: str = ""  # encoded
+    channel: str = ""  # of late output
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +212,8 @@ class LateTask:
     follows_message: str
     after_reply: bool
     user: str
+    pull_event: PullEvent | None = None
+    pull_notice: str = ""  # that event's text
 
 
 def late_task_id(agent: str, turn_id: str) -> str:

@@ -10,11 +10,13 @@ from enum import StrEnum
 from typing import Final
 
 from corral.core.sqlite import SqliteReader, load_sql
+from corral.core.wire import pulls, status_facts
 from corral.gateway import domain, store
 from corral.gateway.domain import Answer, LateTask, State
 from corral.gateway.store import Caller
 
 SQL: Final = load_sql("corral.gateway", "sql/late.sql")
+CHANNEL_KEPT_MS: Final = 90 * 86_400_000  # a pull request can be silent for longer than tasks last
 
 
 class Result(StrEnum):
@@ -34,6 +36,8 @@ def apply_answer(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> Resul
         return Result.REPEATED
     if existing is not None:
         return Result.REPEATED
+    if status_facts.decode(answer.facts).pull_event:
+        followed = _follow_channel(conn, answer, followed, now_ms)
     if followed is None:
         return Result.SKIPPED
     row = store.create_late_task(conn, task_id, followed, answer, now_ms)
@@ -49,10 +53,27 @@ def apply_answer(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> Resul
     return Result.CREATED
 
 
+def _follow_channel(
+    conn: sqlite3.Connection, event: Answer, followed: sqlite3.Row | None, now_ms: int
+) -> sqlite3.Row | None:
+    """Return what a pull request's event follows, and keep its client for later events."""
+    if followed is None:
+        followed = _fetch_row(conn, "channel", agent=event.agent, channel=event.channel)
+    if followed is not None:
+        conn.execute(SQL["forget_channels"], {"before_ms": now_ms - CHANNEL_KEPT_MS})
+        channel = followed["channel"] or followed["context_id"]
+        conn.execute(SQL["keep_channel"], dict(followed, channel=channel, now_ms=now_ms))
+    return followed
+
+
 def _find_task(conn: sqlite3.Connection, agent: str, task_id: str) -> sqlite3.Row | None:
+    return _fetch_row(conn, "followed", agent=agent, task_id=task_id)
+
+
+def _fetch_row(conn: sqlite3.Connection, name: str, **values: str) -> sqlite3.Row | None:
     cursor = conn.cursor()
     cursor.row_factory = sqlite3.Row
-    cursor.execute(SQL["followed"], {"task_id": task_id, "agent": agent})
+    cursor.execute(SQL[name], values)
     row: sqlite3.Row | None = cursor.fetchone()
     return row
 
@@ -62,17 +83,22 @@ async def list_tasks(
 ) -> list[LateTask]:
     """List the client's late tasks past a sequence number, oldest first."""
     values = {"client": caller.client, "agent": caller.agent, "after": after, "count": count}
-    return [
-        LateTask(
-            sequence=row["sequence"],
-            task_id=row["task_id"],
-            context_id=row["context_id"],
-            state=State(row["state"]),
-            changed_at_ms=row["changed_at_ms"],
-            follows_task=row["follows_task"],
-            follows_message=row["follows_message"],
-            after_reply=bool(row["after_reply"]),
-            user=row["user"],
-        )
-        for row in await reader.fetch(SQL["list"], values)
-    ]
+    rows = await reader.fetch(SQL["list"], values | {"text_max_chars": pulls.NOTICE_MAX_CHARS})
+    return [_parse_row(row) for row in rows]
+
+
+def _parse_row(row: sqlite3.Row) -> LateTask:
+    event = status_facts.decode(row["facts"]).pull_event
+    return LateTask(
+        sequence=row["sequence"],
+        task_id=row["task_id"],
+        context_id=row["context_id"],
+        state=State(row["state"]),
+        changed_at_ms=row["changed_at_ms"],
+        follows_task=row["follows_task"],
+        follows_message=row["follows_message"],
+        after_reply=bool(row["after_reply"]),
+        user=row["user"],
+        pull_event=event,
+        pull_notice=row["text"] if event else "",
+    )

@@ -343,7 +343,8 @@ def parse_outbox_entry(
     )
     # Late output replies to no inbox entry.
     if _read_text(fields, b"slot") == "late" or fields.get(b"in_reply_to") == b"":
-        answer = replace(answer, late=True, user=_read_text(fields, b"sender"))
+        user = _read_text(fields, b"sender")
+        answer = replace(answer, late=True, user=user, channel=_read_text(fields, b"channel"))
     if is_held:
         return replace(answer, notice=a2a.HELD_OUTCOME)
     if state is State.CANCELED:

@@ -84,6 +84,9 @@ class AgentEntry(BaseModel):
     missing_commands: tuple[Name, ...] = Field(
         default=(), description="Chat commands that `!help` leaves out, such as `project`."
     )
+    follows_pulls: bool = Field(
+        default=False, description="State in the card that the agent follows its pull requests."
+    )
 
 
 class GatewaySettings(RedisSettings):
@@ -263,6 +266,7 @@ class GatewaySettings(RedisSettings):
             prompt_max_bytes=entry.prompt_max_bytes,
             kind=entry.kind,
             missing_commands=entry.missing_commands,
+            follows_pulls=entry.follows_pulls,
         )
         if self.attachments_max_bytes:  # the schedule tool's context travels as an attachment
             return replace(profile, schedule_tool=entry.schedule_tool)

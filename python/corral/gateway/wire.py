@@ -399,8 +399,14 @@ def _build_metadata(task: Task) -> dict[str, Any]:
     return metadata
 
 
+def _describe_pull_event(task: LateTask) -> dict[str, object]:
+    if task.pull_event is None:
+        return {}
+    return {"pullEvent": asdict(task.pull_event), "pullNotice": task.pull_notice}
+
+
 def build_late_page(tasks: list[LateTask], listing: Listing) -> dict[str, Any]:
-    """Build a ListTasks result without content. The client continues from the last cursor."""
+    """Build a ListTasks result without replies. The client continues from the last cursor."""
     listed = [
         {
             "id": task.task_id,
@@ -416,6 +422,7 @@ def build_late_page(tasks: list[LateTask], listing: Listing) -> dict[str, Any]:
                     "afterReply": task.after_reply,
                     "followsTaskId": task.follows_task,
                     "followsMessageId": task.follows_message,
+                    **_describe_pull_event(task),
                 }
             },
         }

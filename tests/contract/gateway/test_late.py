@@ -7,6 +7,8 @@ from dataclasses import replace
 import pytest
 
 from corral.core.wire.a2a import LATE_OUTPUT_URI
+from corral.core.wire.pulls import EventKind, PullEvent, read_event
+from corral.core.wire.status_facts import StatusFacts
 from corral.gateway import relay
 from tests.contract.gateway.test_conversations import NUMBERS, ends, serving, status_text
 
@@ -61,6 +63,23 @@ async def test_each_output_is_one_task_of_the_same_client_and_context(ends):
     assert (await ends.call("GetTask", id=second["id"]))["status"]["state"] == "TASK_STATE_FAILED"
     counts = {result: count for (_, result), count in ends.gateway.late_results.items()}
     assert counts == {"created": 2, "repeated": 1, "skipped": 1}
+
+
+@pytest.mark.suite("quick")
+async def test_an_event_of_a_pull_request_outlives_all_tasks_of_its_channel(ends):
+    entry = await asked(ends)
+    event = PullEvent(id="e1", kind=EventKind.TURN, pull="p", number=12, audience=("ann",))
+    fields = {"corral_facts": StatusFacts(pull_event=event).encode(), "channel": entry["channel"]}
+    for thread in ("", "purged"):
+        await post(ends, entry | {"thread": thread}, "A check failed.", **fields)
+        await post(ends, entry | {"thread": thread}, "stranger", **fields | {"channel": "other"})
+        await post(ends, entry | {"thread": thread}, "no event", channel=entry["channel"])
+        (task,) = await listed(ends)
+        assert (read_event(task["pullEvent"]), task["pullNotice"]) == (event, "A check failed.")
+        assert (await ends.call("GetTask", id=task["id"]))["contextId"] == "room"
+        ends.gateway.limits = replace(ends.gateway.limits, retention_s=-1)
+        await ends.gateway.sweep()
+        assert await listed(ends) == []
 
 
 @pytest.mark.parametrize("how", ["answer", "cancel", "withdraw"])

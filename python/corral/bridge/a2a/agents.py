@@ -80,6 +80,7 @@ class HttpAgents:
             chat=card.chat,
             steering=card.steering,
             has_background_work=card.has_background_work,
+            follows_pulls=card.follows_pulls,
             late_output=card.late_output,
             has_commands=card.has_commands,
             declared_kind=card.agent_kind,

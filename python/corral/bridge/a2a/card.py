@@ -18,6 +18,7 @@ from corral.bridge.matrix.fields import as_dict, as_list
 from corral.core.chat.commands import AgentKind
 from corral.core.text import storable
 from corral.core.wire import a2a, commands, waits
+from corral.core.wire.pulls import PULLS_URI
 from corral.core.wire.schedule_requests import CONTEXT_KEY
 from corral.core.wire.steering import STEERING_URI
 from corral.core.wire.work import WORK_URI
@@ -79,6 +80,7 @@ class AgentCard:
     has_commands: bool = False
     agent_kind: AgentKind | None = None
     missing_commands: tuple[str, ...] = ()
+    follows_pulls: bool = False
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -133,6 +135,7 @@ def parse(body: bytes) -> AgentCard:
         chat=bool(chats),
         steering=STEERING_URI in uris,
         has_background_work=WORK_URI in uris,
+        follows_pulls=PULLS_URI in uris,
         has_commands=bool(described),
         agent_kind=next((known for known in AgentKind if known == kind), None),
         missing_commands=tuple(name for name in missing if isinstance(name, str)),

@@ -9,8 +9,8 @@ from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.ports import LateTask
-from corral.core.text import has_control, is_storable
-from corral.core.wire import a2a
+from corral.core.text import has_control, is_storable, storable
+from corral.core.wire import a2a, pulls
 
 PAGE_SIZE: Final = 50
 WAIT_S: Final = 20
@@ -50,6 +50,8 @@ def parse_page(result: dict[str, Any], after: int) -> list[LateTask]:
                 follows_message=_read_id(late.get("followsMessageId")),
                 after_reply=late.get("afterReply") is True,
                 user=_read_id(user),  # decoding may have produced control characters
+                pull_event=pulls.read_event(late.get("pullEvent")),
+                pull_notice=storable(str(late.get("pullNotice", ""))[: pulls.NOTICE_MAX_CHARS]),
             )
         )
     return tasks

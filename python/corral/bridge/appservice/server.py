@@ -47,6 +47,7 @@ from corral.bridge.incoming import (
     Ignored,
     Incoming,
     Mention,
+    NoticeKind,
     Redaction,
     Refusal,
     Replay,
@@ -424,7 +425,9 @@ def _result_label(admitted: Committed | Replay) -> str:
 def _may_need_power(item: Classified) -> TypeGuard[Cancel | Redaction | RoomNotice]:
     if isinstance(item, Cancel):
         return not item.ghost  # otherwise its target is the sender's own request
-    return isinstance(item, Redaction) or (isinstance(item, RoomNotice) and bool(item.command))
+    if isinstance(item, RoomNotice):
+        return bool(item.command) or item.kind == NoticeKind.PULL_STOP
+    return isinstance(item, Redaction)
 
 
 def _restrict(item: Classified, received: list[Any]) -> Classified:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from corral.bridge.ports import Card
-from corral.core.chat.commands import COMMANDS, AgentKind, Command, Group
+from corral.core.chat.commands import COMMANDS, PULLS, AgentKind, Command, Group
 
 _IN_DIRECT_CHAT: Final = "Just write to me."
 _IN_GROUP: Final = "Mention `{handle}`, or reply to me."
@@ -16,6 +16,8 @@ def format_help(handle: str, card: Card | None, *, is_direct: bool) -> str:
     if card and card.agent_kind:
         kind = card.agent_kind
     missing = card.missing_commands if card else ()
+    if not (card and card.follows_pulls):
+        missing += (PULLS.name,)
     offered = [
         command
         for command in COMMANDS

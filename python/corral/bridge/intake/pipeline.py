@@ -32,6 +32,7 @@ from corral.bridge.intake import (
     intents,
     offers,
     prompts,
+    pull_messages,
     quotes,
     recipients,
     retries,
@@ -123,6 +124,9 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     intent = intents.interpret_message(facts, recipient)
     if refusal is Reason.MAY_HAVE_RUN and _was_answered(facts, recipient.ghost, intent):
         return []
+    stop = pull_messages.find_stop_word(facts, is_answer=isinstance(intent, Answer))
+    if stop and refusal not in _OUTDATED:
+        return [stop] if refusal else [stop, *await _resolve_new(batch, facts, recipient)]
     if isinstance(intent, Stop) and refusal not in _OUTDATED:
         cancel = _make_cancel(facts, recipient, intent)  # stopping one's own work needs no access
         return [cancel] if refusal else [cancel, *await _resolve_new(batch, facts, recipient)]

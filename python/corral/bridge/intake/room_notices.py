@@ -6,9 +6,10 @@ the room is searched for it first, so a kill causes no second notice.
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 from corral.bridge import crashpoints, periodic
@@ -20,7 +21,8 @@ from corral.bridge.intake.background import notices as work_notices
 from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.command_replies import AgentProfile, Invocation
 from corral.bridge.intake.lookups import Lookups
-from corral.bridge.ledger import offers, steering
+from corral.bridge.intake.pull_overview import PullOverview
+from corral.bridge.ledger import offers, pull_stops, steering
 from corral.bridge.ledger.conversations import SQL, Conversations
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.waits import Waits
@@ -84,6 +86,7 @@ class RoomNotices:
     cards: AgentCards = field(default_factory=AgentCards)
     work: WorkNotices | None = None
     _asking: dict[str, asyncio.Task[str | Problem | None]] = field(default_factory=dict)
+    pulls: PullOverview | None = None
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
@@ -109,6 +112,7 @@ class RoomNotices:
         if now_s >= self._purge_at_s:
             self._purge_at_s = now_s + PURGE_EVERY_S
             await self.ledger.execute(SQL["purge"], LINK_RETENTION)
+            await self.ledger.execute(pull_stops.SQL["purge"], LINK_RETENTION)
 
     async def _deliver(self, row: Any) -> None:
         """Perform one notice, and record the outcome unless it must be retried."""
@@ -231,27 +235,31 @@ class RoomNotices:
                 return Limited(retry_after_ms=0)
             return text
         if self.work is not None and row["kind"] in work_notices.KINDS:
-            return await self._compose_with_agents(self.work, row)
+            return await self._wait_for_agents(row, partial(self._compose_with_work, self.work))
+        if self.pulls is not None and row["kind"] == NoticeKind.PULLS:
+            return await self._wait_for_agents(row, self.pulls.compose)
         return await self._compose_usual(row)
 
-    async def _compose_with_agents(self, work: WorkNotices, row: Any) -> str | Problem | None:
-        notice_id = row["notice_id"]
+    async def _compose_with_work(self, work: WorkNotices, row: Any) -> str | Problem | None:
+        if problem := await work.check_agent(row):
+            return problem
+        usual = await self._compose_usual(row)
+        conversations = await work.find_conversations(row)
+        if not conversations or not isinstance(usual, str | None):
+            return usual
+        return await work.compose(row, conversations, usual)
 
-        async def compose() -> str | Problem | None:
-            if problem := await work.check_agent(row):
-                return problem
-            usual = await self._compose_usual(row)
-            conversations = await work.find_conversations(row)
-            if not conversations or not isinstance(usual, str | None):
-                return usual
-            return await work.compose(row, conversations, usual)
+    async def _wait_for_agents(
+        self, row: Any, compose: Callable[[Any], Coroutine[Any, Any, str | Problem | None]]
+    ) -> str | Problem | None:
+        notice_id = row["notice_id"]
 
         def deliver_soon(_: object) -> None:
             self._retry_at_s.pop(notice_id, None)
             self.wake.set()
 
         if notice_id not in self._asking:
-            task = asyncio.create_task(compose())
+            task = asyncio.create_task(compose(row))
             self._asking[notice_id] = task
             await asyncio.wait([task], timeout=AGENT_WAIT_S)
             if not task.done():

@@ -5,10 +5,11 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from corral.bridge import ids
+from corral.bridge.chat import pull_texts
 from corral.bridge.chat.retry_choice import NO_REQUESTS
 from corral.bridge.chat.retry_policy import LATE, Event
 from corral.bridge.connection import Connection
-from corral.bridge.domain import Reason
+from corral.bridge.domain import Origin, Reason
 from corral.bridge.incoming import Mention, NoticeKind, pack_attachments
 from corral.bridge.ledger import dependents, kinds
 from corral.core.chat.commands import COMMANDS
@@ -19,6 +20,7 @@ from corral.core.wire.retry_limits import LATE_MAX
 SQL: Final = load_sql("corral.bridge", "sql/automatic_retries.sql")
 
 _REQUESTS: Final = load_sql("corral.bridge", "sql/conversations.sql")["requests"]
+_DROP_FOLLOW_UP: Final = load_sql("corral.bridge", "sql/pulls.sql")["drop_retry"]
 _PROSPECTS: Final = f"WITH {SQL['one_job']},\n{SQL['obstacles']}\n{SQL['read_prospects']}"
 _WAITING: Final = f"WITH {SQL['stored_jobs']},\n{SQL['obstacles']}\n{SQL['list_waiting']}"
 _MOVING: Final = [command.name for command in COMMANDS if command.leaves_session]
@@ -98,6 +100,10 @@ async def _cancel(
     connection: Connection, retry: Any, because: str, *, notify: bool = False
 ) -> None:
     job_id = retry["job_id"]
+    if retry["origin"] == Origin.PULL:  # as a job, its notice is posted only in its home
+        text = pull_texts.format_dropped_retry(retry["origin_name"], because)
+        await connection.execute(_DROP_FOLLOW_UP, job_id, text, notify)
+        return
     text = (
         f"I will not continue your request, because {because}. "
         "To repeat it anyway, reply to this notice with `!retry`."

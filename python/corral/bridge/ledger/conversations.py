@@ -19,7 +19,14 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
-from corral.bridge.ledger import automatic_retries, background, dependents, kinds, steering
+from corral.bridge.ledger import (
+    automatic_retries,
+    background,
+    dependents,
+    kinds,
+    pull_stops,
+    steering,
+)
 from corral.bridge.ledger.admission_plan import NewJob, Plan
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.schedules import commands, edits, retries, store
@@ -63,6 +70,7 @@ class Link:
     is_report: bool = False  # the job only posts late output
     awaits_retry: bool = False  # it is an automatic retry or a dependent message, and not queued
     events: Sequence[str] = ()  # further events that name it
+    pull: str | None = None  # it is a message about a pull request that is still followed
 
     @property
     def answer_code(self) -> str:
@@ -314,6 +322,8 @@ async def _apply(
         )
     elif notice.kind == NoticeKind.NOTHING_TO_CANCEL:
         await retries.cancel_retries(connection, notice)
+    elif notice.kind == NoticeKind.PULL_STOP:
+        await pull_stops.apply_stop(connection, notice)
     elif notice.kind == NoticeKind.NEW:
         await _end_conversation(connection, notice.context_key or notice.room_id, notice, plan)
     elif notice.kind == NoticeKind.NOW:
@@ -332,5 +342,6 @@ async def _apply(
             SQL["move_context"],
             SQL["move_predecessors"],
             store.SQL["move"],
+            pull_stops.SQL["move"],
         ):
             await connection.execute(statement, notice.context_key, notice.ghost, notice.room_id)

@@ -22,7 +22,9 @@ from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/jobs.sql")
 # Transitions that release the lease.
-RELEASING: Final = frozenset({"release", "failed", "never_left", "finish", "deny", "control_again"})
+RELEASING: Final = frozenset(
+    {"release", "failed", "never_left", "finish", "deny", "control_again", "defer"}
+)
 # Transitions that also end controls. They lock the job first, so that they see every control.
 LOCKING: Final = frozenset({"finish", "deny"})
 
@@ -112,6 +114,11 @@ class Job:
     caused_by: str | None = None
     holds_queue: bool = False  # see sql/dependents.sql
     queued_behind: str | None = None
+    pull: str | None = None  # see sql/pulls.sql
+    pull_event: str | None = None
+    pull_notice: str | None = None
+    rings: bool = False
+    audience: Sequence[str] = ()
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
@@ -150,7 +157,12 @@ class Job:
     @property
     def may_be_retried(self) -> bool:
         """Whether its sender can send `!retry`, if it fails in a way that allows that."""
-        return self.has_event or (self.origin is Origin.LATE and bool(self.sender))
+        is_unprompted = self.origin in (Origin.LATE, Origin.PULL)
+        return self.has_event or (is_unprompted and bool(self.sender))
+
+    @property
+    def is_pull_notice(self) -> bool:
+        return self.origin is Origin.LATE and self.pull_event is not None
 
     @property
     def terminal(self) -> bool:

@@ -11,6 +11,7 @@ from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import background, unprompted
 from corral.bridge.ledger.background import AccessCheck
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.pull_events import EventAdmission
 from corral.bridge.ledger.unprompted import UnpromptedJob
 from corral.bridge.ports import LateTask
 from corral.core import logs
@@ -30,6 +31,10 @@ class Result(StrEnum):
     DEFERRED = "deferred"  # the queue is full, and the cursor has not moved
 
 
+class _QueueFullError(Exception):
+    """Rolls back the admission of an event, which is then offered again."""
+
+
 async def admit_task(
     ledger: Ledger, ghost: str, task: LateTask, limits: Limits, refusal: AccessCheck
 ) -> Result:
@@ -38,6 +43,20 @@ async def admit_task(
         place = await connection.fetchrow(
             SQL["conversation"], ghost, task.follows_message, task.follows_task, task.context_id
         )
+        if task.pull_event:
+            admission = EventAdmission(
+                connection=connection,
+                ghost=ghost,
+                task=task,
+                event=task.pull_event,
+                followed=place,
+                late_job=_build_job(ghost, task, place) if place else None,
+                limits=limits,
+            )
+            try:
+                return await _admit_event(admission, refusal)
+            except _QueueFullError:
+                return Result.DEFERRED
         if place is None:
             await _skip(connection, ghost, task, NO_CONVERSATION)
             return Result.SKIPPED
@@ -54,13 +73,33 @@ async def admit_task(
                 return Result.DEFERRED
             if verdict.stored and place["followed"]:
                 after_job = place["job_id"] if task.after_reply else None
-                await connection.execute(
-                    SQL["set_followed"], job.job_id, after_job, place["first_job"]
-                )
+                inherited = (place["first_job"], place["pull"], place["audience"])
+                await connection.execute(SQL["set_followed"], job.job_id, after_job, *inherited)
             await connection.execute(SQL["advance"], ghost, task.cursor)
     crashpoint(crashpoints.LATE_ADMITTED)
     unprompted.log_verdicts([verdict])
     return Result.ADMITTED if verdict.stored else Result.REPEATED
+
+
+async def _admit_event(admission: EventAdmission, refusal: AccessCheck) -> Result:
+    """Commit a pull request's event together with the cursor."""
+    connection = admission.connection
+    async with connection.transaction():
+        await unprompted.lock_intake(connection)
+        await connection.execute(SQL["advance"], admission.ghost, admission.task.cursor)
+        if not await admission.mark_seen():
+            return Result.REPEATED
+        pull = await admission.update_pull()
+        if pull is None:
+            await _skip(connection, admission.ghost, admission.task, NO_CONVERSATION)
+            return Result.SKIPPED
+        verdicts = await admission.add_job(pull, refusal)
+        if any(verdict.refusal for verdict in verdicts):
+            raise _QueueFullError
+        crashpoint(crashpoints.PULL_WRITTEN)
+    crashpoint(crashpoints.PULL_ADMITTED)
+    unprompted.log_verdicts(verdicts)
+    return Result.ADMITTED
 
 
 def _build_job(ghost: str, task: LateTask, place: Any) -> UnpromptedJob:

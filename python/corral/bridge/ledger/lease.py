@@ -65,6 +65,11 @@ def owed_cancellation() -> Change:
     return ("cancellation", True, False, None)  # owed, not sent, and no actions are known
 
 
+def conversion_to_notice() -> Change:
+    """The transition that turns an unsent follow-up turn into a notice, likewise."""
+    return ("become_notice",)
+
+
 class LeasedJob:
     """A job under our lease. Each transition updates `job`, or raises as `commit` does."""
 
@@ -99,6 +104,10 @@ class LeasedJob:
         self, code: str, *, delay: timedelta, failures: int, faults: int
     ) -> None:
         await self.change("failed", delay, failures, error_code(code), faults)
+
+    async def defer(self, *, behind: str) -> None:
+        """Release a follow-up turn, and take it out of the queue until an earlier one has ended."""
+        await self.change("defer", behind)
 
     # ---- the call and its task
 

@@ -2,15 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from corral.bridge import crashpoints, periodic
 from corral.bridge.budgets import accounts_of
-from corral.bridge.chat import retry_policy
+from corral.bridge.chat import pull_texts, retry_policy
 from corral.bridge.connection import Connection
-from corral.bridge.domain import RATE_LIMITS, Limits, Reason
+from corral.bridge.domain import RATE_LIMITS, Limits, Origin, Reason
 from corral.bridge.incoming import Mention, Refusal
 from corral.bridge.ledger import automatic_retries, budgets, conversations, dependents, unprompted
 from corral.bridge.ledger.database import Ledger
@@ -41,7 +41,7 @@ class AutomaticRetries:
     async def _start(self, turn: Sequence[Any]) -> None:
         """If anything has changed while the room was read, the next pass tries again."""
         head = turn[0]
-        request = await self.read_request(_build_command(head), [row["failed_job"] for row in turn])
+        request = await self._read_turn(turn)
         if request is None:
             return
         crashpoint(crashpoints.RETRY_DUE)
@@ -61,13 +61,24 @@ class AutomaticRetries:
             crashpoint(crashpoints.RETRY_WRITTEN)
         crashpoint(crashpoints.RETRY_QUEUED)
 
+    async def _read_turn(self, turn: Sequence[Any]) -> Mention | Refusal | None:
+        head = turn[0]
+        command = _build_command(head)
+        if head["origin"] != Origin.PULL:
+            return await self.read_request(command, [row["failed_job"] for row in turn])
+        # A follow-up has no message, and the worker checks its owner.
+        text = pull_texts.format_prompt(head["origin_name"], is_retry=True)
+        return replace(command, text=text, retry_of=head["failed_job"])
+
     async def _find_objection(
         self, connection: Connection, retry: Any, request: Mention
     ) -> str | None:
         if not retry["failed_early"] and retry_policy.has_slash_command(request.text):
             return retry_policy.SLASH_COMMAND  # after an edit, or from release 0.7
         spending = await budgets.read_spending(connection, self.limits.budgets)
-        if spending.find_exhausted(accounts_of(request.ghost, request.sender, unprompted=False)):
+        is_follow_up = retry["origin"] == Origin.PULL
+        accounts = accounts_of(request.ghost, request.sender, unprompted=is_follow_up)
+        if spending.find_exhausted(accounts):
             return "a daily budget is used up"
         return None
 

@@ -6,7 +6,8 @@
 WITH recent AS (
     SELECT ghost, context_id, max(seq) AS seq, min(created_at) AS began_at,
            (array_agg(coalesce(context_key, room_id) ORDER BY seq))[1] AS key,
-           bool_or(origin <> 'late' AND split_part(context_key, E'\n', 2) = job_id) IS TRUE
+           bool_or(origin <> 'late' AND split_part(context_key, E'\n', 2) = job_id
+                   OR origin = 'pull') IS TRUE
                AS is_isolated
       FROM bridge_delegations
      WHERE coalesce(moved_to, room_id) = $1 AND context_id IS NOT NULL

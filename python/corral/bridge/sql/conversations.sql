@@ -10,15 +10,18 @@ SELECT EXISTS (SELECT FROM bridge_access WHERE admits_bridged);
 -- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
 -- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.
 SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2 AS asking,
-       waiting_s, question_event, choices, job_id, input_generation, is_report, awaits_retry, events FROM (
+       waiting_s, question_event, choices, job_id, input_generation, is_report, awaits_retry, events,
+       pull FROM (
     SELECT event_id, room_id, ghost, asker, own, context_key, NULL AS request,
            false AS unrecorded, 0 AS rank, used_at, NULL::float8 AS waiting_s,
            NULL AS question_event, '{}'::text[] AS choices, '' AS job_id, 0 AS input_generation,
-           false AS is_report, false AS awaits_retry, '{}'::text[] AS events
-      FROM bridge_links WHERE event_id = ANY ($1::text[])
+           false AS is_report, false AS awaits_retry, '{}'::text[] AS events,
+           (SELECT p.pull FROM bridge_pulls AS p WHERE (p.ghost, p.pull) = (l.ghost, l.pull)) AS pull
+      FROM bridge_links AS l WHERE event_id = ANY ($1::text[])
     UNION ALL
     SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
-           context_key, event_id,
+           CASE origin WHEN 'pull' THEN nullif(split_part(context_key, E'\n', 1), room_id)
+                       ELSE context_key END, event_id,
            state = 'reply_pending' OR (placeholder AND primary_event_id IS NULL)
                OR EXISTS (SELECT FROM bridge_delegation_controls AS c
                            WHERE c.job_id = d.job_id AND c.state = 'prepared'),
@@ -32,12 +35,13 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
            choices, job_id, input_generation, origin = 'late' AND input_generation = 0 AND continue_at IS NULL,
            retry_at IS NOT NULL OR wait_cause IS NOT DISTINCT FROM 'behind_failure'
                OR (steering = 'sent' AND queued_behind = steers) IS TRUE,
-           CASE WHEN failed_job IS NOT NULL OR state <> 'pending' THEN bridge_job_events(d) ELSE '{}' END
+           CASE WHEN failed_job IS NOT NULL OR state <> 'pending' THEN bridge_job_events(d) ELSE '{}' END,
+           NULL
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
     UNION ALL
     SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at, NULL,
-           NULL, '{}', '', 0, false, false, '{}'
+           NULL, '{}', '', 0, false, false, '{}', NULL
       FROM bridge_room_notices
      WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
 ) AS links ORDER BY rank, used_at;
@@ -87,7 +91,8 @@ WITH notices AS MATERIALIZED (
 )
 SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.withdrawn_by,
        -- An older bridge also took `/clear TEXT` for a command, so one that had a turn may be work.
-       d.is_command AND (d.kind IS NOT NULL OR d.attempts = 0) AS is_command,
+       -- Like a command, a pull request's follow-up hides no failed request.
+       d.is_command AND (d.kind IS NOT NULL OR d.attempts = 0) OR d.origin = 'pull' AS is_command,
        cardinality(d.commands) > 0 AS has_commands, d.queued_behind IS NOT NULL AS was_dependent,
        coalesce(d.reply_pending_at, d.terminal_at) AS ended_at,
        ARRAY[d.ghost, d.room_id, d.thread_root, split_part(d.context_key, E'\n', 1),
@@ -113,7 +118,7 @@ SELECT d.job_id, d.reason, d.cause, d.resets_at_ms, d.created_at, d.separate, d.
                                  WHERE unsent.queued_behind = d.job_id)
                        AS events) AS own
  WHERE d.sender = $1 AND coalesce(d.moved_to, d.room_id) = $2
-   AND (d.origin = 'message'
+   AND (d.origin IN ('message', 'pull')
         OR d.origin = 'late' AND d.retryable AND strpos(bridge_conversation_key(d), E'\n') = 0)
    AND d.ghost = coalesce($3, d.ghost) AND d.retry_at IS NULL AND d.wait_cause IS DISTINCT FROM 'behind_failure'
    AND (d.terminal_at IS NULL OR d.terminal_at > statement_timestamp() - interval '24 hours'
@@ -130,8 +135,9 @@ SELECT retry_job || retry_with FROM bridge_schedules
 
 -- name: requests
 -- The jobs $1 in order, each with the ids of its messages. A retry may have corrections of its own.
--- `is_own_turn`: the request began as a turn that the agent started by itself, and has no message.
-SELECT d.job_id, d.ghost, d.retried_by, first.room_id, first.origin = 'late' AS is_own_turn,
+-- `is_own_turn`: the request began as a turn that the agent started by itself, or as a pull
+-- request's follow-up, and has no message.
+SELECT d.job_id, d.ghost, d.retried_by, first.room_id, first.origin IN ('late', 'pull') AS is_own_turn,
        nullif(split_part(first.context_key, E'\n', 1), first.room_id) AS context_key,
        coalesce(d.retry_events,
                 first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
@@ -190,7 +196,9 @@ WITH timed AS (
                         WHERE job_id = ANY ($2 || $4::text[]) AND retried_by IS NOT NULL)
        AND (SELECT bool_or(state = 'active') FROM timed WHERE event_id = n.event_id) IS NOT FALSE
     RETURNING o.job_id AS claimed, coalesce(o.retry_of, o.job_id) AS first, n.event_id AS command,
-              o.caused_by, o.holds_queue AS held_queue,
+              o.caused_by, o.holds_queue AS held_queue, o.origin = 'pull' AS is_pull,
+              o.origin_name AS number, o.context_key AS old_key, o.context_id AS old_context,
+              o.pull AS old_pull, o.pull_event AS old_event, o.audience AS old_audience,
               o.repeats_work OR (o.attempts > o.never_left OR o.task_id IS NOT NULL)
                   AND o.reason IS DISTINCT FROM 'agent_refused'
                   AND o.error_code IS DISTINCT FROM 'task_not_started' AS may_have_started
@@ -203,7 +211,13 @@ WITH timed AS (
 ), linked AS (
     UPDATE bridge_delegations
        SET retry_of = old.first, repeats_work = old.may_have_started, retry_events = $5,
-           caused_by = old.caused_by, holds_queue = holds_queue OR held_queue
+           caused_by = old.caused_by, holds_queue = holds_queue OR held_queue,
+           pull = old_pull, pull_event = old_event, audience = old_audience, quiet = quiet OR is_pull,
+           origin = CASE WHEN is_pull THEN 'pull' ELSE origin END,
+           origin_name = CASE WHEN is_pull THEN number ELSE origin_name END,
+           context_key = CASE WHEN is_pull THEN old_key ELSE context_key END,
+           context_id = CASE WHEN is_pull THEN old_context ELSE context_id END,
+           mergeable = mergeable AND NOT is_pull
       FROM old WHERE job_id = $1 AND claimed = $2
 )
 UPDATE bridge_delegations
@@ -362,7 +376,8 @@ ON CONFLICT DO NOTHING;
 -- name: purge
 -- Once-per-room notices are kept, so that they are never posted again.
 WITH links AS (
-    DELETE FROM bridge_links WHERE used_at < statement_timestamp() - $1::interval
+    DELETE FROM bridge_links AS l WHERE used_at < statement_timestamp() - $1::interval
+       AND NOT EXISTS (SELECT FROM bridge_pulls AS p WHERE (p.ghost, p.pull) = (l.ghost, l.pull))
 ), notices AS (
     DELETE FROM bridge_room_notices
      WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert', 'delayed', 'end_loops',

@@ -18,7 +18,8 @@ UPDATE bridge_delegations AS d
 -- A correction in flight may yet join them, so they wait for its outcome.
 SELECT d.job_id, d.ghost, d.queued_behind,
        failed.retried_by IS NOT NULL AND claimant.canceled_by IS NULL OR d.sender IS DISTINCT FROM failed.sender
-           OR d.aside_to IS NOT DISTINCT FROM d.queued_behind OR is_stopped AND d.is_command AS may_run,
+           OR d.aside_to IS NOT DISTINCT FROM d.queued_behind OR is_stopped AND d.is_command
+           OR d.origin = 'pull' AS may_run,
        (NOT is_stopped AND coalesce(failed.retryable, failed.reason = ANY ($2::text[]))
         AND (d.created_at < (SELECT restored_at FROM bridge_storage)) IS NOT TRUE) IS TRUE AS may_follow
   FROM bridge_delegations AS d

@@ -240,6 +240,22 @@ UPDATE bridge_delegations SET generation = generation + 1, caused_by = $4
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 
+-- name: become_notice
+-- Precedes `result`. A follow-up turn that may not run is posted as its event's notice.
+UPDATE bridge_delegations SET generation = generation + 1, origin = 'late'
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND attempts = never_left
+RETURNING *;
+
+-- name: defer
+-- Release a follow-up turn, which leaves the queue until the job $4 has no waiting retry. It keeps
+-- its rank among the turns. sql/dependents.sql requeues it.
+UPDATE bridge_delegations
+   SET generation = generation + 1, lease_owner = NULL, lease_expires_at = NULL, queued_behind = $4,
+       request_seq = coalesce(request_seq, seq), wait_cause = 'behind_failure',
+       waiting_since = statement_timestamp(), wait_limit_s = NULL
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'pending'
+RETURNING *;
+
 -- name: spent
 UPDATE bridge_delegations SET generation = generation + 1, cost = $4
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3

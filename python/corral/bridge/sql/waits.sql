@@ -82,5 +82,6 @@ SELECT ghost, state, step, age_s,
             WHEN state = 'awaiting_task' AND error_code = 'task_not_started' THEN 'delivery'
        END AS waits_for,
        CASE WHEN origin IN ('message', 'late') AND sender <> '' THEN sender
+            WHEN origin = 'pull' THEN 'pull request ' || origin_name
             ELSE origin || ' ' || origin_name END AS sender
   FROM waits WHERE room = $4 ORDER BY coalesce(request_seq, seq);

@@ -34,7 +34,7 @@ WITH taken AS MATERIALIZED (
 )
 UPDATE bridge_delegations AS d
    SET lease_owner = $1, lease_expires_at = statement_timestamp() + $2::interval,
-       generation = generation + 1,
+       generation = generation + 1, claims = claims + 1,
        recoveries = recoveries + (taken.lease_owner IS NOT NULL)::integer
   FROM taken
  WHERE d.job_id = taken.job_id

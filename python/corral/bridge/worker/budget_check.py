@@ -30,7 +30,7 @@ async def deny_over_budget(run: JobRun) -> bool:
     job = run.job
     limits = run.policy.limits.budgets
     accounts = job.rules.list_accounts(job.ghost, job.sender, job.origin_name)
-    if job.state is not State.PENDING:
+    if job.state is not State.PENDING or job.origin is Origin.PULL:  # that becomes a notice
         return False
     scope = await find_exhausted(run, accounts, MEASURES)
     if scope is None:

@@ -6,7 +6,7 @@ from corral.bridge.domain import Reason, State
 from corral.bridge.errors import LeaseLostError, LedgerError
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import audit
-from corral.bridge.worker import poll, reply, submit
+from corral.bridge.worker import follow_ups, poll, reply, submit
 from corral.bridge.worker.context import JobRun, Released
 from corral.core import logs
 
@@ -46,6 +46,8 @@ async def _run_until_terminal(run: JobRun) -> None:
 
 
 async def _submit_and_poll(run: JobRun) -> None:
+    if await follow_ups.settle_unsent(run):
+        return
     was_waiting = run.job.wait_cause is not None
     with run.show_typing():
         if run.job.state is not State.AWAITING_TASK:

@@ -15,7 +15,7 @@ from corral.bridge.worker.context import JobRun
 async def enforce_limits(run: JobRun) -> None:
     """Call it before the job ends. By then the ledger has the cost that the agent reported."""
     job = run.job
-    if job.origin is not Origin.LATE:
+    if job.origin is not Origin.LATE or job.is_pull_notice:
         return
     card = await run.agents.card(job.ghost)
     if isinstance(card, ports.Card) and not card.has_background_work:

@@ -11,7 +11,16 @@ from corral.bridge.a2a.errors import TIMEOUT_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason, State
 from corral.bridge.ledger.jobs import Clocks
 from corral.bridge.wait_causes import Cause
-from corral.bridge.worker import controls, preflight, questions, send_event, steering, submit, waits
+from corral.bridge.worker import (
+    controls,
+    follow_ups,
+    preflight,
+    questions,
+    send_event,
+    steering,
+    submit,
+    waits,
+)
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.progress import Progress
 from corral.bridge.worker.questions import Verdict
@@ -334,6 +343,8 @@ async def _hold_calls(run: JobRun) -> bool:
 
 
 async def _find_why_unanswerable(run: JobRun) -> Reason | None:
+    if run.job.result is not None and await follow_ups.find_loss(run):  # before it is posted
+        return Reason.OWNER_WITHOUT_ACCESS
     if await preflight.is_ghost_removed(run):
         return Reason.NOT_A_MEMBER
     if await preflight.is_room_unreadable(run):  # any answer would be plaintext

@@ -108,13 +108,18 @@ async def _check_access(run: JobRun, room: Room) -> Reason | None:
         return _find_refusal(run, room)
     if not (job.rules.acts_for_owner and job.sender):
         return None
+    return None if await has_owner(run, room) else Reason.OWNER_WITHOUT_ACCESS
+
+
+async def has_owner(run: JobRun, room: Room) -> bool:
+    """Whether the job's owner is in the room and has access. In an outage, the job waits."""
+    job = run.job
     if _find_refusal(run, room):
-        return Reason.OWNER_WITHOUT_ACCESS
+        return False
     members = await run.homeserver.client.joined_members(job.ghost, job.room_id)
     if not isinstance(members, frozenset | Forbidden | None):
         await run.postpone(RETRY, "homeserver_unavailable")
-    is_member = members is None or (isinstance(members, frozenset) and job.sender in members)
-    return None if is_member else Reason.OWNER_WITHOUT_ACCESS
+    return members is None or (isinstance(members, frozenset) and job.sender in members)
 
 
 def _find_refusal(run: JobRun, room: Room) -> Reason | None:

@@ -3,6 +3,8 @@
 Whether `/clear` is a command depends on the agent's card, which intake may not be able to get.
 """
 
+from corral.bridge.chat import pull_texts
+from corral.bridge.domain import Origin
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ports import Card
 from corral.core.chat.commands import CLEAR, MODE
@@ -11,6 +13,8 @@ from corral.core.wire.chats import Chat
 
 
 def choose_prompt(job: Job, card: Card, chat: Chat | None) -> str | None:
+    if job.origin is Origin.PULL:
+        return pull_texts.format_prompt(job.origin_name or "", is_retry=bool(job.retry_of))
     dropped = []
     # A second `/clear` would discard what the first attempt at its request has done.
     if job.repeats_work and card.agent_kind in CLEAR.agents:

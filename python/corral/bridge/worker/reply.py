@@ -29,6 +29,7 @@ from corral.bridge.worker import (
     controls,
     earlier_posts,
     endings,
+    follow_ups,
     own_turns,
     progress,
 )
@@ -102,6 +103,8 @@ async def _post_failure_notice(run: JobRun, error: Undeliverable) -> None:
 async def _post_result(run: JobRun) -> None:
     if not run.job.placeholder and await _is_silent(run):
         return
+    if await follow_ups.withhold_result(run):
+        return
     if run.job.placeholder and run.job.primary_event_id is None:
         # The placeholder was possibly sent. Resending returns its event id, or creates it.
         await controls.post_placeholder(run)
@@ -112,8 +115,8 @@ async def _post_result(run: JobRun) -> None:
     is_readable = reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE}
     edit = run.job.placeholder and is_readable and not await endings.follows_questions(run)
     parts = await run_renderer(run.job.result or "", lambda: _render_result(run, edit=edit))
-    # An edit notifies only through its mention, and a wait needs nobody.
-    if not (edit or run.job.continue_at) and await _is_direct_chat(run):
+    # An edit notifies only through its mention.
+    if not (edit or _needs_nobody(run.job)) and await _is_direct_chat(run):
         parts = [add_notification(part, "", plain=False) for part in parts]
     first, *rest = parts
     first = _mark_continued(first, following=len(rest) + len(artifacts))
@@ -152,6 +155,11 @@ async def _post_further_parts(
         await run.lease.record_part_event(event_id, slot)
         crashpoint(crashpoints.PART)
     return refusal
+
+
+def _needs_nobody(job: Job) -> bool:
+    """Whether the result notifies nobody: a wait, or news that asks for no action."""
+    return job.continue_at is not None or (job.is_pull_notice and not job.rings)
 
 
 async def _is_direct_chat(run: JobRun) -> bool:
@@ -220,7 +228,8 @@ def _compose_text(job: Job, reason: Reason, note: str) -> str | None:
         return join_paragraphs(job.result, note)
     if reason in {Reason.TASK_INTERRUPTED, Reason.TASK_TIMEOUT} and job.result:
         notice = NOTICES[reason].removesuffix(HOW_TO_RETRY).rstrip()
-        offer = HOW_TO_RETRY if job.has_event and not job.held else ""
+        has_request = job.has_event or job.origin is Origin.PULL
+        offer = HOW_TO_RETRY if has_request and not job.held else ""
         return join_paragraphs(notice, job.result, note, offer)
     if job.held and reason in RETRYABLE:
         return NOTICES[reason].removesuffix(HOW_TO_RETRY) + note
@@ -259,7 +268,7 @@ def _address_result(run: JobRun, reason: Reason) -> Place:
     job = run.job
     where = reply_place(run)
     is_away = job.placeholder or job.took_s >= NOTIFY_AFTER_S or not job.has_event or job.retry_of
-    is_wanted = (is_away or job.queued_behind) and not job.continue_at
+    is_wanted = (is_away or job.queued_behind) and not _needs_nobody(job)
     notify = job.sender if is_wanted and job.sender else None
     note = where.note
     is_canceled = job.canceled_by and reason in {Reason.CANCELED, Reason.TASK_CANCELED}

@@ -103,7 +103,7 @@ async def _locate_target(
 ) -> _Target | ports.Problem:
     """Choose the room and the ghost for an event, and adapt its content to them."""
     job = run.job
-    room_id, room = await _follow_upgrades(run, optional=optional)
+    room_id, room = await follow_upgrades(run, optional=optional)
     if not isinstance(room, Room):
         return room
     ghost = await _choose_speaker(run, room)
@@ -120,7 +120,7 @@ async def _locate_target(
     return _Target(ghost, room_id, content)
 
 
-async def _follow_upgrades(run: JobRun, *, optional: bool) -> tuple[str, Room | ports.Problem]:
+async def follow_upgrades(run: JobRun, *, optional: bool) -> tuple[str, Room | ports.Problem]:
     """Return the job's room, or the one that has replaced it."""
     job = run.job
     directory = run.homeserver.directory

@@ -26,6 +26,7 @@ from corral.bridge.worker import (
     blocking,
     budget_check,
     cancellations,
+    follow_ups,
     merge,
     old_gateways,
     preflight,
@@ -143,6 +144,7 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     await merge.merge_waiting(run)
     known_id, lineage = await run.lease.read_conversation()
     await run.load_metadata(card, lineage)
+    await follow_ups.confirm_chat(run)
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed_id = None
     if policy.reconcile and card.protocol == "1.0":

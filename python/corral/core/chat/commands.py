@@ -237,6 +237,12 @@ DIFF: Final = Command(
     group=Group.WORK,
     help="show the changes",
 )
+PULLS: Final = Command(
+    spellings=("!pulls",),
+    agents=_ACP,
+    group=Group.WORK,
+    help="list the open pull requests",
+)
 HANDOFF: Final = Command(
     spellings=("!handoff", "!hand-off"),
     follows=Follows.ARGUMENT,

@@ -18,6 +18,7 @@ QUERY: Final = "/corral-pulls"
 ENTRIES_MAX: Final = 50
 AUDIENCE_MAX: Final = 256
 TEXT_MAX_CHARS: Final = 400
+NOTICE_MAX_CHARS: Final = 16_000
 _ID: Final = re.compile("[a-z0-9_]{0,64}")
 
 
@@ -90,6 +91,13 @@ def read_event(value: object) -> PullEvent | None:
     except (ValueError, LookupError, TypeError, OverflowError):
         return None
     return event if is_valid and event.id and event.pull and 0 < event.number < 2**31 else None
+
+
+def decode_event(text: str) -> PullEvent | None:
+    try:
+        return read_event(json.loads(text))
+    except (ValueError, RecursionError):
+        return None
 
 
 def encode_report(entries: Sequence[Entry]) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 
 from corral.core.text import storable
 from corral.core.wire import released_texts
+from corral.core.wire.pulls import PullEvent, read_event
 
 FACTS_FIELD: Final = "corral_facts"
 FACTS_KEY: Final = "urn:corral:a2a:facts:1"
@@ -73,6 +74,7 @@ class StatusFacts:
     reports_progress: bool | None = None  # whether the running agent does; None: unknown
     own_turns: int | None = None  # that the agent has started by itself since its last late output
     auto_continue: bool | None = None  # true if the agent has that setting
+    pull_event: PullEvent | None = None  # of the runner's late output, whose text is its notice
 
     def to_json(self) -> dict[str, object]:
         return {name: value for name, value in asdict(self).items() if value is not None}
@@ -106,6 +108,7 @@ def _read_facts(value: object) -> StatusFacts:
         reports_progress=reports_progress if isinstance(reports_progress, bool) else None,
         own_turns=read_number(value.get("own_turns"), ITEMS_MAX) or None,
         auto_continue=value.get("auto_continue") is True or None,
+        pull_event=read_event(value.get("pull_event")),
     )
 
 

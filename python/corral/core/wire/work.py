@@ -65,6 +65,7 @@ class Entry(NamedTuple):
     owner: str  # the sender whose request started it
     age_s: int
     fate: Fate = Fate.RUNNING
+    task: str = ""  # the `Chat.task` of that request, if it is known
 
 
 def decode_query(prompt: bytes) -> Query | None:
@@ -93,6 +94,7 @@ def decode_report(text: str) -> list[Entry] | None:
                 owner=storable(str(fields["owner"])),
                 age_s=read_number(fields["age_s"], RESET_MAX_MS),
                 fate=Fate(fields["fate"]),
+                task=storable(str(fields.get("task", ""))[:TEXT_MAX_CHARS]),
             )
             for fields in json.loads(text)[:ITEMS_MAX]
         ]

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from corral.core.errors import UsageError
 from corral.core.wire import attachments, waits
+from corral.core.wire.pulls import decode_event
 from corral.core.wire.status_facts import FACTS_FIELD, NO_FAILURE, Failure, StatusFacts
 from corral.core.wire.waits import Wait
 from corral.cowboy import crashpoints
@@ -311,8 +312,10 @@ class TurnMachine:
             fields[HEARD_FIELD] = result.heard
         if result.work:
             fields[WORK_FIELD] = result.work
-        if result.own_turns:
-            fields[FACTS_FIELD] = StatusFacts(own_turns=result.own_turns).encode().encode()
+        event = decode_event(result.pull_event) if result.pull_event and turn.late else None
+        if result.own_turns or event:
+            facts = StatusFacts(own_turns=result.own_turns or None, pull_event=event)
+            fields[FACTS_FIELD] = facts.encode().encode()
         fields |= encode_failure(result.failure)
         if result.transcription:
             is_ok = result.transcription == TRANSCRIPTION_OK

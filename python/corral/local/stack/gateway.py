@@ -33,7 +33,10 @@ def _describe_commands(runner: Runner) -> dict[str, object]:
         missing = [] if runner.projects else [PROJECT.name]
         if find_handoff_program(runner.command) is None:
             missing += [HANDOFF.name, TAKEBACK.name]
-        return {"kind": AgentKind.ACP, "missing_commands": missing}
+        settings: dict[str, object] = {"kind": AgentKind.ACP, "missing_commands": missing}
+        if any(one.token_env and one.follow != "off" for one in runner.projects.values()):
+            settings["follows_pulls"] = True
+        return settings
     is_chat = isinstance(runner, ExecRunner) and is_chat_agent(runner.command, None)
     return {"kind": AgentKind.CHAT if is_chat else AgentKind.OTHER}
 

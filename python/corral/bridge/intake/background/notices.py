@@ -15,6 +15,7 @@ from corral.bridge.intake.background.queries import Queries, Report, Work
 from corral.bridge.intake.background.rules import Speaker
 from corral.bridge.intake.command_replies import NO_REQUESTS
 from corral.bridge.intake.visibility import sent_ms
+from corral.bridge.ledger import pull_stops
 from corral.bridge.ledger.background import SQL, Conversation
 from corral.bridge.limits import Policy
 from corral.bridge.matrix.client import MatrixRooms
@@ -136,6 +137,8 @@ class WorkNotices:
             return join_paragraphs(usual, texts.TOO_EARLY if chosen else "")
 
         targets = list(dict.fromkeys(targets))
+        stopped = [work for work in listing.work if everyone or work.owner == speaker.user]
+        await self._stop_follow_ups(row, targets, stopped)
         report = await self._send_stop(row, Action.STOP, targets, everyone=everyone)
         has_more = any(work.owner == speaker.user and work not in chosen for work in listing.work)
         text = join_paragraphs(
@@ -144,6 +147,17 @@ class WorkNotices:
             texts.ELSEWHERE if has_more and report.work else "",
         )
         return text or usual
+
+    async def _stop_follow_ups(
+        self, row: Row, conversations: list[Conversation], listed: list[Work]
+    ) -> None:
+        """Record the stop first, so that no pull request of that work starts a turn after it."""
+        for one in conversations:
+            tasks = {(work.entry.task, work.owner) for work in listed if work.conversation == one}
+            for task, owner in tasks or [("", row["sender"])]:
+                arguments = (one.ghost, one.context_id, task, owner, row["created_at"])
+                await self.queries.ledger.execute(pull_stops.SQL["stop_work"], *arguments)
+        crashpoint(crashpoints.PULL_STOPPED)
 
     async def _send_list(self, row: Row, conversations: list[Conversation]) -> Report:
         query = Query(Action.LIST)

@@ -110,9 +110,10 @@ class Queries:
         timeout_s = LIST_TIMEOUT_S if query.action is Action.LIST else STOP_TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):
-                entries = await self._exchange(submission)
+                view = await self.exchange(submission)
         except TimeoutError as error:
             return error
+        entries = _read_report(view) if view else None
         if entries is None:
             return None
         return [
@@ -121,8 +122,8 @@ class Queries:
             if 0 <= entry.conversation < len(conversations)
         ]
 
-    async def _exchange(self, submission: ports.Submission) -> list[Entry] | None:
-        """Retry until the agent's task has ended. None: it ended without a report."""
+    async def exchange(self, submission: ports.Submission) -> ports.TaskView | None:
+        """Retry until the agent's task has ended, and return it. None if there is no such task."""
         delay_s = POLL_INITIAL_S
         task_id = ""
         while True:
@@ -134,7 +135,7 @@ class Queries:
             if isinstance(response, ports.Task):
                 task_id = response.view.task_id
                 if response.view.state in ports.TASK_ENDED:
-                    return _read_report(response.view)
+                    return response.view
             elif isinstance(response, ports.Refused | ports.AuthFailed | ports.TaskGone):
                 return None
             await asyncio.sleep(delay_s)

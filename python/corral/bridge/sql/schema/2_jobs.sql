@@ -7,8 +7,8 @@ CREATE TABLE bridge_delegations (
     event_id           text        NOT NULL,  -- without a leading "$", it is no Matrix event
     ghost              text        NOT NULL,
     sender             text        NOT NULL,  -- or a schedule's or webhook's owner; may be empty
-    origin             text        NOT NULL DEFAULT 'message',  -- or schedule, webhook, late
-    origin_name        text,  -- of the schedule or webhook
+    origin             text        NOT NULL DEFAULT 'message',  -- or schedule, webhook, late, pull
+    origin_name        text,  -- of the schedule or webhook, or the pull request's number
     traceparent        text,
     created_at         timestamptz NOT NULL DEFAULT statement_timestamp(),
 
@@ -55,6 +55,7 @@ CREATE TABLE bridge_delegations (
     lease_owner        text,  -- a worker_id
     lease_expires_at   timestamptz,
     recoveries         integer     NOT NULL DEFAULT 0,  -- claims of an expired lease
+    claims             integer     NOT NULL DEFAULT 0,  -- an older bridge does not count its own
     failures           integer     NOT NULL DEFAULT 0 CHECK (failures >= 0),  -- in a row
     faults             integer     NOT NULL DEFAULT 0 CHECK (faults >= 0),  -- those that no outage explains
 
@@ -152,6 +153,13 @@ CREATE TABLE bridge_delegations (
     holds_queue        boolean     NOT NULL DEFAULT false,  -- they are deferred if it ends unfinished
     queued_behind      text,  -- the last job behind which it was deferred
     follows_retry      boolean     NOT NULL DEFAULT false,  -- it ended unsent; that job's retry repeats it
+
+    -- A pull request's follow-up turn, or its notice, which has the origin `late`; see sql/pulls.sql
+    pull               text,  -- in bridge_pulls; a turn's late output has it too
+    pull_event         text,
+    pull_notice        text,  -- content: what is posted if no turn runs
+    rings              boolean     NOT NULL DEFAULT false,  -- that notice notifies its owner
+    audience           text[]      NOT NULL DEFAULT '{}',  -- see `core.wire.pulls.is_audience`
 
     -- An operator's review of an `ambiguous` or `dead` job
     resolved_at        timestamptz,

@@ -142,9 +142,10 @@ CREATE TRIGGER bridge_undelivered_answer AFTER UPDATE ON bridge_delegation_contr
 CREATE FUNCTION bridge_link(job bridge_delegations, sent text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO bridge_links (event_id, ghost, asker, room_id, own, context_key)
+    INSERT INTO bridge_links (event_id, ghost, asker, room_id, own, context_key, pull)
     SELECT DISTINCT id, job.ghost, job.sender, coalesce(job.moved_to, job.room_id),
-           (id = ANY (sent)) IS TRUE, split_part(job.context_key, E'\n', 1)
+           (id = ANY (sent)) IS TRUE, split_part(job.context_key, E'\n', 1),
+           CASE WHEN id = ANY (sent) THEN job.pull END
       FROM unnest(sent || coalesce(job.thread_root, job.event_id)) AS id
      WHERE id IS NOT NULL
     ON CONFLICT (event_id, ghost, asker) DO UPDATE SET used_at = excluded.used_at;
@@ -335,6 +336,9 @@ BEGIN
             job.sender, CASE WHEN job.moved_to IS NULL THEN job.thread_root END,
             split_part(job.context_key, E'\n', 1), bridge_first_job(job))
     ON CONFLICT DO NOTHING;
+    IF job.canceled_by IS NULL THEN  -- of a timed retry; a cancellation is recorded already
+        PERFORM bridge_record_stop(job);
+    END IF;
 END $$;
 
 CREATE FUNCTION bridge_stop_task() RETURNS trigger LANGUAGE plpgsql AS $$

@@ -33,6 +33,7 @@ CREATE TABLE bridge_links (
     room_id     text        NOT NULL,
     own         boolean     NOT NULL,  -- the ghost sent it
     context_key text,
+    pull        text,  -- it is a message about that pull request
     used_at     timestamptz NOT NULL DEFAULT statement_timestamp(),
     PRIMARY KEY (event_id, ghost, asker)
 );

@@ -1,0 +1,89 @@
+"""`!pulls`: ask a room's agents for the open pull requests of its home. Nothing is stored."""
+
+import asyncio
+import contextlib
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from corral.bridge import ports
+from corral.bridge.a2a import content
+from corral.bridge.chat import pull_texts
+from corral.bridge.intake.background.queries import Queries
+from corral.bridge.ledger.pull_events import SQL
+from corral.bridge.limits import Policy
+from corral.bridge.matrix.chats import describe_room
+from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.core.ids import hex_id
+from corral.core.wire import pulls
+from corral.core.wire.chats import Chat
+
+TIMEOUT_S: Final = 5.0
+
+Row = Mapping[str, Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class PullOverview:
+    """Composes the reply to `!pulls`. `names` has each agent's display name."""
+
+    queries: Queries
+    directory: RoomDirectory
+    policy: Policy
+    names: Mapping[str, str]
+
+    async def compose(self, row: Row) -> str | ports.Problem:
+        room_id = row["room_id"]
+        room = await self.directory.get(room_id, 0.0)  # who is there decides what is shown
+        if not isinstance(room, Room):
+            return room
+        ghosts = [
+            ghost
+            for ghost in dict.fromkeys((row["ghost"], *room.ghosts))
+            if ghost in self.names and not self.policy.access_refusal(row["sender"], room_id, ghost)
+        ]
+        cards = await asyncio.gather(*map(self.queries.cards.find, ghosts))
+        card_of = dict(zip(ghosts, cards, strict=True))
+        silent = [ghost for ghost, card in card_of.items() if card is None]
+        able = [ghost for ghost, card in card_of.items() if card and card.follows_pulls]
+        if not able and not silent:
+            return pull_texts.format_unable([self.names[ghost] for ghost in ghosts])
+
+        chat = replace(describe_room(room_id, room), steer=True, group=not room.has_one_person)
+        reports = await asyncio.gather(*(self._ask_agent(row, ghost, chat) for ghost in able))
+        entries = []
+        left_out = 0
+        for ghost, report in zip(able, reports, strict=True):
+            if report is None:
+                silent.append(ghost)
+            else:
+                entries += await self._add_open_turns(ghost, report)
+                left_out += report.left_out
+        return pull_texts.format_overview(entries, left_out, [self.names[one] for one in silent])
+
+    async def _ask_agent(self, row: Row, ghost: str, chat: Chat) -> pulls.Report | None:
+        submission = ports.Submission(
+            agent=ghost,
+            message_id=hex_id("corral.bridge.pull-query/1", row["notice_id"], ghost, chat.encode()),
+            context_id=None,
+            task_id=None,
+            text=pulls.QUERY,
+            user=row["sender"],
+            chat=chat,
+        )
+        view = None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                view = await self.queries.exchange(submission)
+        if view is None or view.state is not ports.TaskState.COMPLETED:
+            return None
+        text, _ = content.compose_reply(view.text, view.artifacts)
+        return pulls.decode_report(text)
+
+    async def _add_open_turns(self, ghost: str, report: pulls.Report) -> list[pulls.Entry]:
+        """One with an open turn waits for the person only while that turn asks a question."""
+        working, asking = await self.queries.ledger.fetchrow(SQL["busy"], ghost)
+        return [
+            entry._replace(needs_person=entry.pull in asking) if entry.pull in working else entry
+            for entry in report.entries
+        ]

@@ -1,0 +1,14 @@
+"""Describe a room to an agent. No I/O."""
+
+from corral.bridge.matrix.directory import Room
+from corral.core.ids import hex_id
+from corral.core.wire.chats import PEOPLE_MAX, Chat, digest_user
+
+
+def describe_room(room_id: str, room: Room) -> Chat:
+    """Return the facts that select a home. There are none if the room's members are unknown."""
+    is_group = bool(room.ghosts) and not room.has_one_person
+    if not (room.people or is_group):
+        return Chat()
+    people = sorted(map(digest_user, room.people)) if len(room.people) <= PEOPLE_MAX else []
+    return Chat(room=hex_id("corral.bridge.room/1", room_id), people=tuple(people))
