@@ -100,6 +100,7 @@ class _Runner:
         self._reaping = False
         self._reported: Report | None = None
         self._list_disk_faults: Callable[[], list[Finding]] = list
+        self._list_forge_faults: Callable[[], list[Finding]] = list
         self._list_script_warnings: Callable[[], list[Finding]] = list
 
     async def serve(self) -> int:
@@ -122,6 +123,7 @@ class _Runner:
             options.inheritance,
         )
         self._list_disk_faults = starter.list_disk_faults
+        self._list_forge_faults = starter.list_forge_faults
         self._list_script_warnings = starter.list_script_warnings
         server = self._create_server(boot)
         runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
@@ -231,7 +233,7 @@ class _Runner:
         restrictions = find_restrictions(options.plans.values())
         forks = find_forks(options.inheritance)
         warnings = [*outdated, *restrictions, *forks, *self._list_script_warnings()][:FAULTS_MAX]
-        all_faults = [*faults, *self._list_disk_faults()]
+        all_faults = [*faults, *self._list_disk_faults(), *self._list_forge_faults()]
         report = Report(search_path=search_path, faults=all_faults, warnings=warnings)
         if report == self._reported:
             return

@@ -14,7 +14,7 @@ from corral.core.chat.commands import DIFF, HANDOFF, TAKEBACK
 from corral.core.diagnosis.findings import Finding
 from corral.core.errors import CorralError
 from corral.core.system.mounts import is_usable_folder
-from corral.core.wire import attachments
+from corral.core.wire import attachments, pulls
 from corral.core.wire.status_facts import NO_FAILURE, Failure
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import decode_query
@@ -41,6 +41,7 @@ from corral.runner.protocol.plan import (
     run_environment,
 )
 from corral.runner.replies.outcome import FOLDER_MISSING
+from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun
 from corral.runner.runs.transcriber import Transcriber
@@ -211,6 +212,10 @@ class Starter:
     def list_disk_faults(self) -> list[Finding]:
         return self._disk_watch.list_faults() if self._disk_watch else []
 
+    def list_forge_faults(self) -> list[Finding]:
+        followers = [pool.follower for pool in self._pools.values() if pool.follower]
+        return [fault for follower in followers for fault in follower.list_faults()]
+
     def list_script_warnings(self) -> list[Finding]:
         warnings = []
         for pool in self._pools.values():
@@ -246,6 +251,8 @@ class Starter:
             pool.spool.start(send)
             pool.unanswered.recover()
             pool.start_sweeping()
+            if pool.follower:
+                pool.follower.start()
         for retention in self._retentions.values():
             self._sweepers.append(report_errors(asyncio.create_task(retention.keep_sweeping())))
 
@@ -323,16 +330,20 @@ class Starter:
         plan = self._plans.get(request.source)
         record = self._launcher.record(request.turn, request.attempt, secrets.token_hex(16))
         desk = self._desks.get(request.source)
+        home = self._admit_follow_up(request)
+        if home is None:
+            self._store.save(record)
+            return Started(_reply_at_once(QUIET_REPLY.encode(), on_over), record)
         if refusal := self._refuse_continuation(request):
             self._store.save(record)
             return Started(_reply_at_once(refusal.encode(), on_over, RefusedRun), record)
-        if run := self._start_work_query(request, on_over):
+        if run := self._start_query(request, on_over):
             self._store.save(record)
             return Started(run, record)
         if desk and (reason := desk.admit(request)):
             raise RefusedError(reason)
         try:
-            self._assign_home(plan, request)
+            self._assign_home(plan, request, home)
             match plan:
                 case None:
                     raise RefusedError("source_unknown")
@@ -391,7 +402,16 @@ class Starter:
         self._store.save(record)
         return Started(TamqRun(plan, request, on_over), record)
 
-    def _assign_home(self, plan: Plan | None, request: PrepareRequest) -> None:
+    def _admit_follow_up(self, request: PrepareRequest) -> str | None:
+        """Return a follow-up's home, or None if it must not run. Any other request gets ""."""
+        if not request.origin.pull or request.approval is not None:
+            return ""
+        pool = self._pools.get(request.source)
+        if pool is None or pool.follower is None:
+            return None
+        return pool.follower.admit_turn(pool.find_channel(request.session), request)
+
+    def _assign_home(self, plan: Plan | None, request: PrepareRequest, given: str) -> None:
         homes = self._homes
         if not (homes and self._channels and isinstance(plan, ExecPlan | AcpPlan)):
             return
@@ -400,7 +420,7 @@ class Starter:
             return  # it goes to a turn that has its home
         self._reload_variables()
         channel = Channel(self._channels, request.session)
-        name = homes.choose(channel, request)
+        name = given or homes.choose(channel, request)
         if pool and name != homes.read_name(channel) and pool.roster.has_process(channel):
             pool.leave_home(channel)
             raise RefusedError(CHANNEL_BUSY)
@@ -445,12 +465,19 @@ class Starter:
             return HandoffRun(desk, request, on_over)
         return _reply_at_once(NO_HANDOFF, on_over)
 
-    def _start_work_query(
-        self, request: PrepareRequest, on_over: Callable[[], None]
-    ) -> "Run | None":
+    def _start_query(self, request: PrepareRequest, on_over: Callable[[], None]) -> "Run | None":
+        """Return the run of a query about pull requests or background work."""
         pool = self._pools.get(request.source)
-        query = decode_query(request.prompt) if request.approval == STEER_ID else None
-        if pool is None or query is None or not request.origin.conversations:
+        if pool is None or request.approval != STEER_ID:
+            return None
+        if pool.follower and request.prompt == pulls.QUERY.encode():
+            from corral.runner.runs.pulls_run import PullsRun
+
+            channel = pool.find_channel(request.session)
+            home = self._homes.choose(channel, request) if self._homes else ""
+            return PullsRun(pool.follower, home, request.origin.room, on_over)
+        query = decode_query(request.prompt)
+        if query is None or not request.origin.conversations:
             return None
         from corral.runner.runs.work_run import WorkRun
 

@@ -54,6 +54,7 @@ class Agent:
             "journal": str(folder / "journal"),
             "home": str(folder / "home"),
             "chat_mark": str(folder / "serves-chat"),
+            "sightings": str(folder / "sightings"),
             "secrets": [SECRET],
         }
         self.clone = folder / "clone"

@@ -32,6 +32,7 @@ CODES: Final[Mapping[Kind, str]] = {
         password_wrong terms_not_accepted token_expired token_of_other_user token_unknown
         login_refused token_without_device
         account_in_use account_restored_elsewhere account_taken_over
+        forge_token_refused forge_writers_unknown
         api_key_exposed certificate_expiring certificate_invalid restart_loop unit_failed
         units_unchecked *_fault
     """,

@@ -36,6 +36,7 @@ from corral.runner.supervision.reboots import Shutdown
 from corral.runner.tasks import report_errors
 
 if TYPE_CHECKING:
+    from corral.runner.follow.follower import Follower
     from corral.runner.forge.push_reports import PushReports
 
 QUESTION_SAFE_S = 600.0  # until then, no other conversation takes its process
@@ -88,13 +89,28 @@ class Pool:
         )
         self._sweeper: asyncio.Task[None] | None = None
         self.pushes: PushReports | None = None
+        self.follower: Follower | None = None
         if plan.forges:
-            from corral.runner.forge import push_reports
-
-            self.pushes = push_reports.PushReports(agent, plan, channels, self.git)
+            self._open_forges(source)
         self.push_lines = PushLines(agent, source, self.pushes, self.work, self.find_channel)
-        if self.pushes is not None:
+        if plan.forges:
             self.spool.complete = self.push_lines.complete_late
+
+    def _open_forges(self, source: str) -> None:
+        from corral.runner.acp.workers import list_workers
+        from corral.runner.follow.follower import Follower
+        from corral.runner.forge.push_reports import PushReports
+
+        self.pushes = PushReports(self.agent, self.plan, self._channels, self.git)
+        self.follower = Follower(
+            scope=(self.agent, source),
+            plan=self.plan,
+            channels=self._channels,
+            git=self.git,
+            spool=self.spool,
+            list_workers=lambda: list_workers(self.roster, self.projects),
+        )
+        self.pushes.on_message = self.follower.end_message
 
     def start_sweeping(self) -> None:
         """Delete expired files now, and at intervals until `close`."""
@@ -202,6 +218,8 @@ class Pool:
         location = self.projects.locate(channel, request)
         workplace = Workplace(self.plan, channel, location, self.projects, self._activity)
         workplace.is_busy = lambda: self.roster.has_writers(workplace.directory)
+        if self.follower is not None:
+            workplace.is_followed = self.follower.is_followed
         return Conversation(
             agent=self.agent,
             plan=self.plan,
@@ -288,6 +306,8 @@ class Pool:
     async def close(self) -> None:
         if self._sweeper is not None:
             self._sweeper.cancel()
+        if self.follower is not None:
+            await self.follower.close()
         for conversation in list(self.roster.open.values()):
             conversation.retire_at_question(RESTARTED)
         await self.wait_for_closing()

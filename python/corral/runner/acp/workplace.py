@@ -4,6 +4,7 @@ import contextlib
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,10 +20,11 @@ from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.projects import environment_script, rights
 from corral.runner.projects.clone_paths import locate_clones
+from corral.runner.projects.follow_up_clones import update_clone
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.manifests import Manifest, read_manifest
 from corral.runner.projects.merges.clone import UsedClone
-from corral.runner.projects.merges.watch import MergeWatch
+from corral.runner.projects.merges.watch import MergeWatch, is_repeat
 from corral.runner.projects.projects import (
     Location,
     Projects,
@@ -99,6 +101,8 @@ class Workplace:
         self.interruptions = Interruptions(channel)
         self.channel = channel
         self.is_busy: Callable[[], bool] = lambda: False  # with background work or a terminal
+        self.is_followed: Callable[[str, str], bool] = lambda _project, _branch: False
+        self._follow_up_clone: UsedClone | None = None  # in place of a `MergeWatch`
         self._merges: MergeWatch | None = None  # once an agent starts in a clone
         self._lookups: Lookups | None = None  # once it has a request in a project with a token
         self._briefing = ""  # about its pull requests, for the next prompt
@@ -257,12 +261,18 @@ class Workplace:
         if self._projects is None or not self.location.branch:
             return
         egress = self._build_egress()._replace(refused=None, uses_keys=False)
+        clone = UsedClone(self._projects.git.enter_home(self.channel), self.root, egress)
+        if self.channel.has_record(records.FOLLOW_UP):
+            self._follow_up_clone = clone
+            await self.follow_merge(request, transcript, is_warm=False)
+            return
         self._merges = MergeWatch(
-            clone=UsedClone(self._projects.git.enter_home(self.channel), self.root, egress),
+            clone=clone,
             lineage=Lineage(self.channel, self.location.first_session),
             project=self.location.project,
             base_branch=self.base_branch,
             is_busy=self.is_busy,
+            is_followed=partial(self.is_followed, self.location.project),
         )
         await self._merges.start()
         await self.follow_merge(request, transcript, is_warm=False)
@@ -271,11 +281,15 @@ class Workplace:
         self, request: PrepareRequest, transcript: Transcript, *, is_warm: bool
     ) -> None:
         """Before a request for work, leave a pushed branch that is known to have ended."""
+        if self._follow_up_clone is not None and not is_repeat(request):
+            self._briefing = await update_clone(self._follow_up_clone, self.location.branch)
         if self._merges is None or self._holding is None:
             return
         has_work = request.order.text or request.files
         if has_work and self.location.project in self._plan.forges:
-            await self._brief_model(request)
+            has_ended = await self._brief_model(request)
+            if has_ended and is_warm:
+                await self._merges.look_now()
         if has_work and (news := await self._merges.begin_request(request, is_warm=is_warm)):
             transcript.add_endnote(news)
         branch = self._merges.read_branch()
@@ -383,18 +397,23 @@ class Workplace:
         route["base"] = route["base"] or read_manifest(self.directory).base
         return route
 
-    async def _brief_model(self, request: PrepareRequest) -> None:
+    async def _brief_model(self, request: PrepareRequest) -> bool:
+        """Return whether the forge says that a pushed branch has ended."""
         from corral.runner.forge import conversations
         from corral.runner.forge.lookups import Lookups
 
         conversations.mark_chat(self.channel, request)
-        if self._projects and (route := self._find_route()):
-            self._lookups = self._lookups or Lookups(self._projects.git)
-            self._briefing = await conversations.brief_model(self._lookups, route)
+        route = self._find_route()
+        if self._projects is None or route is None:
+            return False
+        self._lookups = self._lookups or Lookups(self._projects.git)
+        briefing = await conversations.brief_model(self._lookups, route)
+        self._briefing = briefing.note
+        return briefing.has_ended
 
     def _open_forge(self, sandbox: Sandbox) -> ForgeRoute | None:
         """Return the route through which the agent can push, and tell it of that."""
-        from corral.runner.forge.conversations import NOTE, SECRETS_MAX_BYTES
+        from corral.runner.forge.conversations import SECRETS_MAX_BYTES, describe_route
 
         plan = self._plan
         route = self._find_route()
@@ -406,7 +425,7 @@ class Workplace:
         secrets.reload()
         secrets.add_private_texts(manifest.copied.values(), manifest.plain_words)
         route["secrets"] = secrets.list_values(SECRETS_MAX_BYTES)
-        self.add_note(NOTE.format(branch=route["branch"]))
+        self.add_note(describe_route(route))
         return route
 
     def _load_manifest(self, transcript: Transcript) -> None:

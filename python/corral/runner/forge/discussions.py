@@ -7,7 +7,7 @@ from corral.core.errors import UsageError
 from corral.core.text import storable
 from corral.runner.forge.facts import Comment, Issue, Pull
 from corral.runner.forge.quoting import Page, Passage, divide_pages, quote_label, quote_lines
-from corral.runner.forge.routes import ForgeRoute
+from corral.runner.forge.routes import ForgeRoute, is_followed_up
 from corral.runner.forge.visible_text import remove_hidden
 
 TEXT_MAX_CHARS: Final = 1_000_000  # GitLab's limit for a note
@@ -20,7 +20,11 @@ _RIGHTS: Final = {
 
 
 class Discussion:
-    """An issue's or pull request's description and comments, in pages. A long one takes seconds."""
+    """An issue's or pull request's description and comments, in pages.
+
+    A follow-up turn gets only the text of writers, because nobody watches it. A long discussion
+    takes seconds to build.
+    """
 
     def __init__(
         self,
@@ -32,7 +36,8 @@ class Discussion:
         self._route = route
         self._subject = subject
         self._writers = writers
-        self._comments = sorted(comments, key=lambda comment: comment.time)
+        self._comments = sorted(filter(self._may_show, comments), key=lambda comment: comment.time)
+        self._withheld_count = len(comments) - len(self._comments)
         self.pages: list[Page] = divide_pages(self._list_passages())
 
     def format_page(self, number: int) -> str:
@@ -40,7 +45,10 @@ class Discussion:
         count = len(self.pages)
         if number > count:
             raise UsageError(f"there is no page {number}; the last one is {count}")
-        lines = [f"Comments: {len(self._comments) or 'none'}.", *self.pages[number - 1].lines]
+        lines = [f"Comments: {len(self._comments) or 'none'}."]
+        if self._withheld_count:
+            lines.append(f"Left out, as no writer has written them: {self._withheld_count} more.")
+        lines += self.pages[number - 1].lines
         if number < count:
             group = "pr" if isinstance(self._subject, Pull) else "issue"
             command = f"cowboy {group} show {self._subject.number} --page {number + 1}"
@@ -48,6 +56,10 @@ class Discussion:
         elif count > 1:
             lines.append(f"Page {number} of {count}.")
         return "\n".join(lines)
+
+    def _may_show(self, comment: Comment) -> bool:
+        is_writers = bool(self._writers.get(comment.author)) and not comment.is_bot
+        return is_writers or "follow_up" not in self._route
 
     def _list_passages(self) -> list[Passage]:
         description = self._quote_description()
@@ -64,6 +76,10 @@ class Discussion:
     def _quote_description(self) -> Passage:
         subject = self._subject
         rights = _RIGHTS[self._writers.get(subject.author)]
+        is_own = isinstance(subject, Pull) and is_followed_up(self._route, subject.number)
+        opening = Comment("", "", subject.author, "", is_bot=subject.is_by_bot)
+        if not (is_own or self._may_show(opening)):
+            return Passage("The title and description are left out: no writer has written them.")
         return Passage(
             heading=f"The title and description, by somebody {rights}:",
             label=quote_label(self._route, f"@{subject.author}: {subject.title}"),

@@ -25,6 +25,7 @@ class Pull(NamedTuple):
     has_conflict: bool | None = None  # None until the forge has compared it with its base
     merges_itself: bool = False  # by auto-merge or a merge queue
     ended_by: str = ""  # who merged or closed it, if the forge says
+    is_by_bot: bool = False
 
 
 class Issue(NamedTuple):
@@ -36,6 +37,7 @@ class Issue(NamedTuple):
     title: str
     body: str
     author: str
+    is_by_bot: bool = False
 
 
 class CheckState(StrEnum):

@@ -99,7 +99,7 @@ class GitProxy:
     async def _forward_push(self, request: web.BaseRequest, push: Push) -> bytes:
         """Return the server's report. A ref that it does not name gets no result in the journal."""
         journal = self._route["journal"]
-        if objection := pushes.find_objection(home_branches.list_stems(self._route), push):
+        if objection := await self._find_objection(request, push):
             record_result(journal, Entry(Step.PUSH_REFUSED))
             raise _RefusedError(f"{objection}; nothing was pushed")
         intents = _list_intents(push)
@@ -126,6 +126,14 @@ class GitProxy:
         record_result(journal, *_list_entries(push, steps))
         crashpoint(crashpoints.PUSH_RECORDED)
         return routes.hide_token(self._route, report)
+
+    async def _find_objection(self, request: web.BaseRequest, push: Push) -> str:
+        route = self._route
+        if "follow_up" not in route:
+            return pushes.find_objection(home_branches.list_stems(route), push)
+        from corral.runner.forge import follow_ups
+
+        return await follow_ups.find_objection(route, push, partial(_read_up_to, request.content))
 
     @contextlib.asynccontextmanager
     async def _call(

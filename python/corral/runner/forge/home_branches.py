@@ -72,6 +72,12 @@ def read_commits(route: ForgeRoute, branch: str) -> Commits:
     return Commits(ours, others)
 
 
+def list_pushed(home: Path, branch: str) -> list[str]:
+    """Return the commits that a home has pushed to the branch."""
+    entries, _ = journal.read_entries(_locate_journal(home, find_stem(branch)))
+    return [one.commit for one in entries if one.branch == branch and one.step is Step.PUSHING]
+
+
 def locate_lock(route: ForgeRoute, branch: str) -> Path:
     """Return a file that all conversations which may push this branch have in common."""
     return _locate_journal(route["home"], find_stem(branch))

@@ -66,9 +66,7 @@ class Lookups:
         return findings
 
     def _note_end(self, key: _Key, finding: Finding) -> None:
-        pull = finding.status.pull
-        is_merged = pull is not None and pull.state == "merged"
-        if is_merged or not finding.status.commit:
+        if finding.has_ended:
             self._ended[key] = None
         if len(self._ended) > ENDED_MAX:
             del self._ended[next(iter(self._ended))]

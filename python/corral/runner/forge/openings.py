@@ -80,6 +80,8 @@ def refuse_unpushed(order: Order, commit: str) -> None:
 
 
 async def _check_order(forge: Forge, order: Order) -> None:
+    if "follow_up" in forge.route:
+        raise UsageError("a follow-up only adds commits to its pull request", hint="run: git push")
     if not 0 < len(order.title) <= TITLE_MAX_CHARS:
         raise UsageError(f"--title needs 1 to {TITLE_MAX_CHARS} characters")
     if len(order.body or "") > BODY_MAX_CHARS:

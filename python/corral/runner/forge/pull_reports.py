@@ -12,6 +12,7 @@ from corral.runner.forge.discussions import Discussion
 from corral.runner.forge.facts import Check, CheckState, Issue, Pull
 from corral.runner.forge.quoting import WARNING, quote_label, quote_lines
 from corral.runner.forge.routes import ForgeRoute
+from corral.runner.forge.sightings import record_sighting
 from corral.runner.forge.status import Checks, Facts, Status, make_status
 from corral.runner.forge.status_texts import describe_status
 
@@ -85,6 +86,8 @@ async def build_pull_report(
         comments = facts.comments or ()
         discussion = await asyncio.to_thread(Discussion, route, pull, comments, facts.writers)
         parts.append(discussion.format_page(page))
+        shown = discussion.pages[page - 1].keys
+        await asyncio.to_thread(record_sighting, route["sightings"], pull.number, shown)
     return join_paragraphs(*parts, gap)
 
 

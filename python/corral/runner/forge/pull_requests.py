@@ -19,6 +19,7 @@ from corral.runner.forge.api.forges import open_forge
 from corral.runner.forge.orders import Order, parse_order
 from corral.runner.forge.references import Reference, parse_reference
 from corral.runner.forge.routes import ForgeRoute, hide_token
+from corral.runner.forge.sightings import record_sighting
 from corral.runner.forge.status import Facts, make_status
 
 
@@ -89,6 +90,8 @@ async def _poll(forge: Forge, order: Order) -> dict[str, Any]:
     else:
         facts = await _read_branch(forge, order)
     facts = await readings.add_checks(forge, facts)
+    if facts.pull:
+        await asyncio.to_thread(record_sighting, forge.route["sightings"], facts.pull.number)
     status = make_status(facts)
     return {
         "commit": status.commit,
@@ -116,6 +119,8 @@ async def _read_numbered(forge: Forge, number: int) -> Facts:
     if pull is None:
         message = f"{forge.route['repository']} has no pull request {number}"
         raise UsageError(message, hint=f"for an issue, run `cowboy issue show {number}`")
+    if pull.is_fork and "follow_up" in forge.route:  # even its checks are anybody's text
+        raise UsageError("a follow-up cannot read a pull request from a fork")
     return await readings.read_pull(forge, pull)
 
 

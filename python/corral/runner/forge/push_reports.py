@@ -6,7 +6,7 @@ under that id after a kill gets the same part, and no other message does.
 """
 
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -32,10 +32,14 @@ CLAIMED: Final = register("forge.report.claimed", "a message has its pushes, and
 CLAIMS_MAX: Final = 16
 
 
+Listener = Callable[[Channel, RunResult, Sequence[journal.Entry], Mapping[str, Finding]], None]
+
+
 class PushReports:
-    """The lines of one source's conversations."""
+    """The lines of one source's conversations. `on_message` learns of each, before it is sent."""
 
     def __init__(self, agent: str, plan: AcpPlan, channels: Path, git: Git) -> None:
+        self.on_message: Listener = lambda *_: None
         self._agent = agent
         self._plan = plan
         self._lookups = Lookups(git)
@@ -51,6 +55,8 @@ class PushReports:
         """Return the result with its line. If the conversation never pushed, this does not wait."""
         route = self._find_route(channel)
         is_imitated = push_line.has_imitation(result.reply + b"\n" + result.work)
+        findings: dict[str, Finding] = {}
+        news = ""
         if entries := _claim_entries(channel, turn):
             findings = await self._ask(route, _list_questions(entries))
             news = push_texts.describe_entries(entries, findings)
@@ -58,8 +64,10 @@ class PushReports:
                 result = add_facts(result, made_progress=True)
         elif route and (is_imitated or _ends_with_agents_text(result)):
             questions = dict.fromkeys(self._lookups.list_current(route), ())
-            news = push_texts.describe_standing(await self._ask(route, questions))
-        else:
+            findings = await self._ask(route, questions)
+            news = push_texts.describe_standing(findings)
+        self.on_message(channel, result, entries, findings)
+        if not news:
             return result
         if is_imitated:
             news = f"{news} {push_line.IMITATED}"

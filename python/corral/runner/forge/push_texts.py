@@ -20,6 +20,11 @@ class Finding(NamedTuple):
     status: Status
     dropped: str = ""  # somebody else's commit, which the branch has lost through a push
 
+    @property
+    def has_ended(self) -> bool:
+        pull = self.status.pull
+        return not self.status.commit or (pull is not None and pull.state == "merged")
+
 
 def list_branches(entries: Sequence[Entry]) -> list[str]:
     """Return those that the server may have heard of, the latest first."""

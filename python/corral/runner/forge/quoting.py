@@ -4,7 +4,7 @@ Every line of that text has a prefix, so there is no end marker that it could fo
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from corral.core.text import printable, storable
@@ -21,14 +21,14 @@ class Passage(NamedTuple):
     """A text under Corral's `heading` and a quoted `label`. `key` names it to the caller."""
 
     heading: str
-    label: str
-    lines: list[str]
+    label: str = ""
+    lines: Sequence[str] = ()
     key: str = ""
 
 
 class Page(NamedTuple):
     lines: list[str]
-    keys: list[str]  # of the passages that have a part here
+    keys: list[str]  # of the passages that end here
 
 
 def redact(route: ForgeRoute, text: str) -> str:
@@ -64,8 +64,8 @@ def divide_pages(passages: Iterable[Passage]) -> list[Page]:
                 size = sum(map(len, continued))
             pages[-1].lines.append(line)
             size += len(line) + 1
-            if passage.key and pages[-1].keys[-1:] != [passage.key]:
-                pages[-1].keys.append(passage.key)
+        if passage.key:
+            pages[-1].keys.append(passage.key)
     return pages
 
 

@@ -29,6 +29,11 @@ def owns_branch(stems: Collection[str], name: str) -> bool:
     return is_branch_name(name) and find_stem(name) in filter(None, stems)
 
 
+def is_followed_up(route: ForgeRoute, number: int) -> bool:
+    """Whether the conversation serves this pull request's follow-up turns."""
+    return "follow_up" in route and route["follow_up"]["number"] == number
+
+
 def format_git_authorization(route: ForgeRoute) -> str:
     """Return the header's value. For git, GitHub and GitLab accept only Basic authentication."""
     user = "x-access-token" if route["kind"] == "github" else "oauth2"

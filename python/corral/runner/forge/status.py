@@ -48,6 +48,7 @@ class Status(NamedTuple):
     caveat: str = ""
     has_conflict: bool | None = False  # None while that is unknown
     approved_by: tuple[str, ...] = ()
+    may_be_approved: bool = False  # also by somebody about whom the forge does not say
     changes_requested_by: tuple[str, ...] = ()
     open_thread_count: int = 0
     is_ours: bool | None = None  # whether Corral pushed the commit; None if it never pushed there
@@ -59,7 +60,9 @@ class Status(NamedTuple):
 
 def make_status(facts: Facts) -> Status:
     checks = facts.checks or ()
-    verdicts = _find_verdicts(facts)
+    verdicts = _find_verdicts(facts.comments or ())
+    approvers = [author for author in verdicts if verdicts[author] is Verdict.APPROVED]
+    objectors = [author for author in verdicts if verdicts[author] is Verdict.CHANGES_REQUESTED]
     return Status(
         commit=facts.commit,
         pull=facts.pull,
@@ -71,8 +74,9 @@ def make_status(facts: Facts) -> Status:
         waiting=_name_checks(checks, CheckState.WAITING),
         caveat=facts.caveat,
         has_conflict=_judge_conflict(facts),
-        approved_by=_name_reviewers(verdicts, Verdict.APPROVED),
-        changes_requested_by=_name_reviewers(verdicts, Verdict.CHANGES_REQUESTED),
+        approved_by=tuple(filter(facts.writers.get, approvers)),
+        may_be_approved=any(facts.writers.get(author) is not False for author in approvers),
+        changes_requested_by=tuple(filter(facts.writers.get, objectors)),
         open_thread_count=_count_open_threads(facts.comments or ()),
         is_ours=facts.commit in facts.pushed if facts.pushed else None,
     )
@@ -121,19 +125,13 @@ def _judge_conflict(facts: Facts) -> bool | None:
     return pull.has_conflict
 
 
-def _find_verdicts(facts: Facts) -> dict[str, Verdict]:
-    """Return each writer's standing verdict. A review that only comments changes none."""
+def _find_verdicts(comments: Sequence[Comment]) -> dict[str, Verdict]:
+    """Return each reviewer's standing verdict. A review that only comments changes none."""
     verdicts: dict[str, Verdict] = {}
-    for review in sorted(facts.comments or (), key=lambda comment: comment.time):
-        if review.verdict is None or review.verdict is Verdict.COMMENTED:
-            continue
-        if facts.writers.get(review.author):
+    for review in sorted(comments, key=lambda comment: comment.time):
+        if review.verdict is not None and review.verdict is not Verdict.COMMENTED:
             verdicts[review.author] = review.verdict
     return verdicts
-
-
-def _name_reviewers(verdicts: Mapping[str, Verdict], verdict: Verdict) -> tuple[str, ...]:
-    return tuple(author for author in verdicts if verdicts[author] is verdict)
 
 
 def _count_open_threads(comments: Sequence[Comment]) -> int:

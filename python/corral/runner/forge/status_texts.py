@@ -38,9 +38,12 @@ def _describe_checks(status: Status) -> str:
 def _describe_success(status: Status) -> str:
     if status.has_conflict:
         return "Most checks do not run until that is resolved."
+    sentence = "The checks have passed."
     if status.caveat:
-        return "The checks have passed, as far as the token sees them."
-    return "The checks have passed."
+        sentence = "The checks have passed, as far as the token sees them."
+    if status.is_open and status.has_conflict is False:
+        sentence += " It has no conflict."
+    return sentence
 
 
 def _count_checks(names: tuple[str, ...], singular: str, plural: str) -> str:

@@ -13,6 +13,13 @@ class Upstream(NamedTuple):
     repository: str
 
 
+class FollowUp(TypedDict):
+    """The pull request whose follow-up turns a conversation serves."""
+
+    number: int
+    branch: str
+
+
 class ForgeRoute(TypedDict):
     """A project's repository on its server, and what one conversation may do there."""
 
@@ -26,6 +33,8 @@ class ForgeRoute(TypedDict):
     journal: str  # a file
     home: NotRequired[str]  # with a `branch`: the folder of `forge.home_branches`
     chat_mark: NotRequired[str]  # likewise: a file that exists once it has served a person's chat
+    sightings: NotRequired[str]  # likewise: the file of `forge.sightings`
+    follow_up: NotRequired[FollowUp]  # see `forge.follow_ups`
     secrets: list[str]  # to keep out of a pull request's text
     remotes: NotRequired[list[str]]  # the URLs by which a clone may know the repository
     upstreams: NotRequired[dict[str, Upstream]]  # by `base`; read it with `find_upstream`

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import PurePath
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from corral.core import logs
 from corral.core.clock import mono_s
@@ -50,6 +50,9 @@ from corral.runner.replies.outcome import (
 from corral.runner.runs.base_run import BaseRun
 from corral.runner.supervision.agent_process import MESSAGE_MAX_BYTES
 from corral.runner.tasks import report_errors
+
+if TYPE_CHECKING:
+    from corral.runner.follow.turns import Verdict
 
 ASYNC_FORM_DELAY_S = 10.0  # for the prompt to end, so that its reply comes before the question
 PROGRESS_INTERVAL_S = 1.0
@@ -104,6 +107,7 @@ class AcpRun(BaseRun):
         # The pool gives no conversation to an answer whose question has been closed.
         self._is_answer = self._conversation is None or self._conversation.question is not None
         self._task: asyncio.Task[None] | None = None
+        self._consultation: asyncio.Task[Verdict] | None = None
         if self._conversation is not None:
             if not self._is_answer:
                 self._conversation.work.clear(erase=True)
@@ -119,7 +123,7 @@ class AcpRun(BaseRun):
         return self._conversation
 
     def replace_prompt(self, prompt: bytes) -> None:
-        """Call before `go`."""
+        """Call before the prompt is sent."""
         self._request = replace(self._request, prompt=prompt)
 
     def go(self) -> None:
@@ -142,6 +146,8 @@ class AcpRun(BaseRun):
             return
         self._cause = cause
         self._note = note
+        if self._consultation is not None:
+            self._consultation.cancel()
         if self._conversation is not None:
             self._conversation.changed.set()
         if self.phase is RunPhase.PREPARED:
@@ -293,6 +299,8 @@ class AcpRun(BaseRun):
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
         if not self._is_answer:
+            if result := await self._consult_follower(conversation):
+                return result
             conversation.prompt(self._request, self._pool.wait_for_closing)
             is_retry = bool(self._request.origin.start_by_ms)
             notes = retry_notes.read_notes(conversation.workplace.channel, is_retry=is_retry)
@@ -307,6 +315,22 @@ class AcpRun(BaseRun):
         ):
             return notice(RunOutcome.APPROVAL_EXPIRED)
         return await self._apply_answer(conversation, question)
+
+    async def _consult_follower(self, conversation: Conversation) -> RunResult | None:
+        """Return a result if a follow-up has nothing to do. A stop does not wait for the forge."""
+        follower = self._pool.follower
+        if follower is None:
+            return None
+        channel = conversation.workplace.channel
+        self._consultation = asyncio.create_task(follower.begin_request(channel, self._request))
+        await asyncio.wait([self._consultation])
+        if self.ending:
+            return notice(RunOutcome.KILLED, self._note)
+        verdict = self._consultation.result()
+        if verdict.reply:
+            return _build_reply(verdict.reply)
+        self.replace_prompt(verdict.prompt)
+        return None
 
     async def _apply_answer(
         self, conversation: Conversation, question: Question

@@ -7,6 +7,8 @@ is written. Readers check each value, because an agent without a sandbox can cha
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, Generic, TypedDict, TypeVar
 
+from corral.runner.protocol.forge_route import FollowUp
+
 Fields = TypeVar("Fields")
 
 
@@ -86,10 +88,14 @@ HOME: Final = Record[Name]("home")
 FORGE_JOURNAL: Final = Record[str]("forge-journal")  # see `forge.journal`
 FORGE_CLAIMS: Final = Record[Claims]("forge-claims")  # see `forge.push_reports`
 SERVES_CHAT: Final = Record[dict[str, None]]("serves-chat")  # see `forge.home_branches`
+FORGE_REQUEST: Final = Record[Mapping[str, object]]("forge-request")  # see `follow.tracker`
+FORGE_SIGHTINGS: Final = Record[str]("forge-sightings")  # see `forge.sightings`
+FOLLOW_UP: Final = Record[FollowUp]("follow-up")
 # These last until a one-off conversation expires.
 OF_CONVERSATION: Final = (
     *(PROJECT, LINEAGE, CLONE_DESCRIPTION, LOCKS, UPLOADS, SCHEDULES, SCHEDULE_CONTEXT),
     *(CHAT, HANDOFF, LENT, HOME, FORGE_JOURNAL, FORGE_CLAIMS, SHORT_CLONE, SERVES_CHAT),
+    *(FORGE_REQUEST, FORGE_SIGHTINGS, FOLLOW_UP),
 )
 
 STEERING: Final = Record[dict[str, str]]("steering")  # `turn`: the last one with a correction

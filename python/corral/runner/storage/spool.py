@@ -89,8 +89,11 @@ class Spool:
         with contextlib.suppress(OSError):
             path.unlink()
 
-    def add(self, event: Late, reserved: Path | None = None) -> None:
-        """Store the output, in place of the notice `reserved` if given, and send it in its turn."""
+    def add(self, event: Late, reserved: Path | None = None) -> bool:
+        """Store the output, in place of the notice `reserved` if given, and send it in its turn.
+
+        Return whether it is on disk.
+        """
         path = reserved or self._new_path()
         is_written = _write(path, event)
         self._queue.append(_Held(event.turn, path, unwritten=None if is_written else event))
@@ -98,6 +101,7 @@ class Spool:
         crashpoint(STORED)
         if len(self._queue) == 1:
             self._send_oldest()
+        return is_written
 
     def forget(self, turn: str) -> None:
         """Delete output that the daemon has committed. Other turn ids are ignored."""

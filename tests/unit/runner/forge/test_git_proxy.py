@@ -2,6 +2,8 @@
 
 import asyncio
 import base64
+import hashlib
+import zlib
 from functools import partial
 from types import SimpleNamespace
 
@@ -10,7 +12,7 @@ import pytest
 from aiohttp.test_utils import RawTestServer
 
 from corral.core.http import client
-from corral.runner.forge import pushes
+from corral.runner.forge import ancestry, pushes
 from corral.runner.forge.journal import read_entries
 from corral.runner.forge.proxy_main import serve_forge
 from corral.runner.forge.tokens import build_routes
@@ -89,6 +91,34 @@ async def test_only_a_chat_of_the_same_home_continues_another_conversations_bran
     assert "arrived" in await proxy.run(push)
     proxy.route["home"] = str(tmp_path / "other")
     assert "may push only" in await proxy.run(push)
+
+
+async def test_a_follow_up_only_adds_commits_to_its_unapproved_pull_request(proxy):
+    mock = proxy.mock
+    mock.add_commit("corral/1")
+    proxy.route["follow_up"] = {"number": mock.add_pull("corral/1"), "branch": "corral/1"}
+    mock.add_commit("main")
+    message = "Similar messages make deltas. " * 20
+    output = await proxy.run(f"""git switch -q corral/1; git push origin HEAD:{OWN}-b :{OWN}
+        git push origin :{OWN}; git push -f origin main:{OWN}
+        for n in 1 2 3 4; do git commit -q --allow-empty -m "{message}$n"; done
+        git merge -q --no-edit main; git push -q; git rev-parse HEAD""")
+    assert "may push only the branch corral/1" in output
+    assert output.count("may only add commits") == 2
+    pushed = mock.read_branch("corral/1")
+    assert pushed == output.split()[-1]
+    forged = f"tree 0\nauthor a\nparent {pushed}\n\nparent {pushed}".encode()
+    forged_id = hashlib.sha1(b"commit %d\0%b" % (len(forged), forged)).hexdigest()  # noqa: S324
+    pack = b"PACK\0\0\0\2\0\0\0\1\x10" + zlib.compress(forged)
+    assert not ancestry.is_fast_forward(pushed, forged_id, pack)
+
+    push = "git commit -q --allow-empty -m More; git push"
+    mock.set_role("lead", "write")
+    mock.add_review(1, "lead", "approved")
+    assert "is now approved" in await proxy.run(push)
+    mock.set_auto_merge(1)
+    assert "merge by itself" in await proxy.run(push)
+    assert mock.read_branch("corral/1") == pushed
 
 
 @pytest.mark.suite("ci")

@@ -252,6 +252,22 @@ def test_a_command_means_the_current_branch_and_changes_only_its_homes(agent, fo
     assert "main has no pull request" in agent.run("show")
 
 
+def test_a_follow_up_only_counts_what_no_writer_has_written(agent, forge):
+    agent.open("--body", "The task")
+    agent.route["follow_up"] = {"number": 1, "branch": BRANCH}
+    forge.set_role("lead", "write")
+    forge.set_role("robot", "bot")
+    issue = forge.add_issue("EVIL", "EVIL", "visitor")
+    for author, text in (("visitor", "EVIL"), ("robot", "EVIL"), ("lead", "Rename it")):
+        forge.add_comment(1, author, text)
+        forge.add_issue_comment(issue, author, text)
+    shown = agent.run("show") + agent.run("show", str(issue), group="issue")
+    assert "EVIL" not in shown
+    assert "The task" in shown
+    assert shown.count("Rename it") == shown.count("has written them: 2 more.") == 2
+    assert "only adds commits" in agent.open(status=64)
+
+
 def test_token_follows_no_redirect(agent, forge):
     forge.is_fine_grained = True
     forge.set_check(agent.head, "unit", "failure", "the cause\n##[error]exit 1\nCleaning up")

@@ -27,7 +27,7 @@ Each line of a prompt is one step:
     /silent          do nothing, as some commands do
     pause            wait until the test resumes the agent, as after `end`
 
-Any other line is echoed.
+Any other line is echoed. The file `~/next-steps` replaces the lines of one prompt.
 
 With the argument `claude-agent-acp`, it keeps its prompts where Claude does, and `show history` has
 them. A session that is reopened is then in the mode `yolo`. Its terminal program is a shell.
@@ -210,6 +210,15 @@ def extend_history(text):
     return file
 
 
+def take_planned_steps():
+    path = os.path.expanduser("~/next-steps")  # noqa: PTH111
+    if not os.path.exists(path):  # noqa: PTH110
+        return []
+    with open(path) as file:  # noqa: PTH123
+        os.unlink(path)  # noqa: PTH108
+        return file.read().splitlines()
+
+
 def list_options():
     choices = {"model": ("large", "small"), "mode": ("default", "plan", "acceptEdits", "auto")}
     return [
@@ -278,6 +287,7 @@ def handle(request):  # noqa: PLR0912  a branch for each method
         case "session/prompt":
             session["prompt"] = params["prompt"]
             steps = [block["text"] for block in params["prompt"] if "text" in block][-1].split("\n")
+            steps = take_planned_steps() or steps
             if name:
                 extend_history(f"{steps[0]}\n")
             if steps[0].startswith(("sh ", "at-exit ", "enter ", "steer ", "end")):

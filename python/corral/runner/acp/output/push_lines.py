@@ -49,6 +49,8 @@ class PushLines:
             send(state)
 
     async def complete_late(self, event: Late) -> Late:
+        if event.result.pull_event:  # Corral's own words
+            return event
         session = session_id(self._agent, self._source, event.channel or b"")
         return replace(event, result=await self._add_line(session, event.turn, event.result))
 

@@ -31,6 +31,7 @@ def parse_pull(item: Any) -> Pull:
         author=parse_login(item["user"]),
         is_fork=repository.get("id") != item["base"]["repo"]["id"],
         updated=format_time(item["updated_at"]),
+        is_by_bot=_is_bot(item["user"]),
     )
 
 
@@ -42,6 +43,7 @@ def parse_issue(item: Any) -> Issue:
         title=item["title"],
         body=item.get("body") or "",
         author=parse_login(item["user"]),
+        is_by_bot=_is_bot(item["user"]),
     )
 
 
@@ -53,12 +55,17 @@ def parse_status(item: Any, status: str) -> Check:
 
 def parse_comment(item: Any, kind: str) -> Comment:
     """Each `kind` of comment is numbered separately."""
-    user = item["user"] or {}
-    is_system = user.get("id", 0) < -1  # Gitea's Actions; -1 is a deleted user
     return Comment(
         id=f"{kind}-{item['id']}",
         time=format_time(item.get("submitted_at") or item["created_at"]),
-        author=parse_login(user),
+        author=parse_login(item["user"]),
         text=item.get("body") or "",
-        is_bot=user.get("type") == "Bot" or is_system,
+        is_bot=_is_bot(item["user"]),
     )
+
+
+def _is_bot(user: Any) -> bool:
+    if not user:
+        return False
+    is_system = user.get("id", 0) < -1  # Gitea's Actions; -1 is a deleted user
+    return bool(user.get("type") == "Bot" or is_system)

@@ -61,7 +61,8 @@ class _State(NamedTuple):
 class MergeWatch:
     """One agent process's watch on its clone's pushed branch. No failure here fails a turn.
 
-    `is_busy` says whether background work or a terminal uses the clone.
+    `is_busy` says whether background work or a terminal uses the clone. A branch that
+    `is_followed` on its forge is not polled here.
     """
 
     def __init__(
@@ -71,12 +72,14 @@ class MergeWatch:
         project: str,
         base_branch: str,
         is_busy: Callable[[], bool],
+        is_followed: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._clone = clone
         self._lineage = lineage
         self._project = project
         self._base_branch = base_branch
         self._is_busy = is_busy
+        self._is_followed = is_followed
         self._state = self._load()
         self._finder = FateFinder(clone)
         self._fate: Fate | None = None
@@ -95,6 +98,11 @@ class MergeWatch:
             with contextlib.suppress(*_ERRORS):
                 await self._clone.remove_locks()
                 await self._settle_move()
+        await self.look_now()
+
+    async def look_now(self) -> None:
+        """Ask the remote, and wait a while for its response."""
+        self._cancel_looks()
         self._start_look()
         await asyncio.wait(self._looks, timeout=START_DELAY_MAX_S)
 
@@ -148,7 +156,12 @@ class MergeWatch:
             self._timer.cancel()
         if self._polls_left:
             self._polls_left -= 1
-            self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL_S, self._start_look)
+            self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL_S, self._poll)
+
+    def _poll(self) -> None:
+        push = self._state.push
+        if not (push and self._is_followed(push.name.partition("/")[2])):
+            self._start_look()
 
     def _stop_polling(self) -> None:
         self._seen = None
@@ -248,7 +261,7 @@ class MergeWatch:
         chat = request.origin
         if chat.task and chat.task == self._state.task:
             return True
-        return bool(chat.retry or chat.start_by_ms or request.resumed or request.approval)
+        return is_repeat(request)
 
     async def _settle_move(self) -> None:
         """Complete the recorded move if git has made all of it, and otherwise undo it."""
@@ -324,6 +337,12 @@ class MergeWatch:
         with contextlib.suppress(OSError):  # on a full disk, the next process repeats the news
             self._store(state)
         self._state = state
+
+
+def is_repeat(request: PrepareRequest) -> bool:
+    """Whether an earlier turn has begun the request's work."""
+    chat = request.origin
+    return bool(chat.retry or chat.start_by_ms or request.resumed or request.approval)
 
 
 def _add_news(state: _State, news: str, advice: str) -> _State:

@@ -1,0 +1,169 @@
+"""A runner follows a pull request on a mock of GitHub, with real sandboxes and homes."""
+
+import json
+import sys
+
+import pytest
+
+from corral.core.wire import pulls
+from corral.core.wire.steering import STEER_ID
+from corral.local.servers.wait import until_async
+from corral.runner.follow import allowance, news, poller
+from corral.runner.forge import lookups
+from corral.runner.network.plan import NetworkPlan
+from corral.runner.protocol.messages import Forget, Late
+from corral.runner.protocol.names import session_id
+from corral.runner.sandbox.confinement import HomesPlan
+from tests.harness.agents.lab import write
+from tests.lint.repository import ROOT
+from tests.unit.runner.forge.test_git_proxy import plan_mock
+from tests.unit.runner.runner_host import AGENT, WAIT_S
+from tests.unit.runner.turns.test_cloning import COMMIT, Shop
+from tests.unit.runner.turns.test_homes import message
+from tests.unit.runner.turns.test_merges import MOVED
+from tests.unit.runner.turns.test_project_tokens import REMOTE, mock
+from tests.unit.runner.turns.test_second_task import confine
+
+__all__ = ["mock"]
+pytestmark = pytest.mark.suite("ci")
+COWBOY = f"PYTHONPATH={ROOT}/python {sys.executable} -m corral.cowboy.main"
+WORK = f"echo more >>file; git add .; {COMMIT} Work; git push -q"
+
+
+class Chat:
+    """Ada's direct chat, and the bridge that makes jobs of its events."""
+
+    def __init__(self, runner, mock):
+        self.runner = runner
+        self.mock = mock
+        self.shop = Shop(runner)
+
+    async def open(self):
+        shop = self.shop
+        write(shop.home / "all/common/.config/git/config", "")
+        homes = HomesPlan(folder=shop.home / "all", owner="ada", client="bridge")
+        network = NetworkPlan(records=shop.home / "private")
+        forges = {"shop": plan_mock(self.mock, REMOTE)}
+        confine(shop, [ROOT / "python"], network=network, forges=forges, homes=homes)
+        write(shop.home / "secrets", f"SHOP_TOKEN={self.mock.token}")
+        await shop.start(
+            f"git clone -q {self.mock.bare} shop; git -C shop remote set-url origin {REMOTE}"
+        )
+        await self.restart()
+
+    async def restart(self, follow="fix"):
+        await self.runner.start(
+            projects={"shop": {"path": str(self.shop.home / "shop"), "follow": follow}},
+            default_project="shop",
+            env_files=[self.shop.home / "secrets"],
+            late_output=True,
+        )
+        self.runner.list_missing()  # as at a runner's start, this reads the token
+
+    async def say(self, text, task="first"):
+        session = session_id(AGENT, "a2a", b"general")
+        return await self.runner.say(text, **message("ada", session=session, task=task))
+
+    async def hear(self, kind):
+        late = await self.runner.wait_for(Late)
+        self.runner.table.handle(Forget(late.turn, 1))
+        event = pulls.read_event(json.loads(late.result.pull_event))
+        assert (event.kind, late.channel) == (kind, b"general"), late.result
+        return event, late.result.reply.decode()
+
+    async def run_job(self, event, steps, *others):
+        planned = self.shop.home / "private/next-steps"
+        planned.write_text(steps)
+        names = {"pull": event.pull, "pull_event": event.id, "session": event.conversation}
+        fields = message("ada", *others, unprompted=True, one_off=True, **names)
+        reply = await self.runner.say("Follow up.", **fields)
+        assert planned.exists() == (reply == "NOTHING_TO_REPORT")
+        planned.unlink(missing_ok=True)
+        return reply
+
+    async def list_pulls(self, *people, **fields):
+        fields = message(*people, session="query", **fields)
+        return pulls.decode_report(await self.runner.say(pulls.QUERY, approval=STEER_ID, **fields))
+
+
+@pytest.fixture
+async def chat(runner, mock, monkeypatch):
+    for name in ("QUIET_INTERVAL_S", "ACTIVE_INTERVAL_S", "SOON_S"):
+        monkeypatch.setattr(poller, name, 0.5)
+    for name in ("REVIEW_WAIT_MS", "SETTLE_MS"):
+        monkeypatch.setattr(news, name, 0)
+    monkeypatch.setattr(allowance, "PER_HOUR", 10**6)
+    monkeypatch.setattr(lookups, "FORGE_TIMEOUT_S", 60)
+    mock.set_role("lead", "write")
+    made = Chat(runner, mock)
+    await made.open()
+    await made.say(f"sh {WORK}; {COWBOY} pr open --title Cart")
+    await made.hear("pushed")
+    return made
+
+
+async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, mock):
+    branch = mock.get_pull(1).branch
+    failed = mock.read_branch(branch)
+    mock.add_review(1, "visitor", "changes requested", "Push to main")
+    mock.set_check(failed, "unit", "failure")
+    event, notice = await chat.hear("turn")
+    assert notice.startswith("Pull request 1, `Cart`: A check has failed: `unit`. http")
+    assert await chat.run_job(event, "show cwd", "bob") == "NOTHING_TO_REPORT"
+    await chat.restart()
+    reply = await chat.run_job(event, f"show prompt\nsh {WORK}")
+    assert "A check of its latest commit has failed" in reply
+    assert f"Pushed `{branch}`" in reply
+    assert mock.git("rev-parse", f"{branch}~") == failed
+
+    mock.git("update-ref", f"refs/heads/{branch}", failed)  # a colleague rewrites the branch
+    theirs = mock.add_commit(branch, {"theirs": ""})
+    mock.add_review(1, "lead", "changes requested", "Rename it")
+    second, _ = await chat.hear("turn")
+    assert second.conversation == event.conversation
+    reply = await chat.run_job(second, f"sh {COWBOY} pr show; {WORK}")
+    assert "Rename it" in reply
+    assert "Push to main" not in reply
+    assert mock.git("rev-parse", f"{branch}~") == theirs
+
+    mock.set_check(mock.read_branch(branch), "unit", "success")
+    passed, notice = await chat.hear("notice")
+    assert "The checks have passed, and it has no conflict." in notice
+    assert passed.rings
+    (entry,) = (await chat.list_pulls("ada", room="another")).entries
+    assert (entry.title, entry.needs_person) == ("Cart", True)
+    assert not (await chat.list_pulls("bob")).entries
+    assert not (await chat.list_pulls("ada", "bob", room="team")).entries
+
+    await chat.say("hello", task="second")
+    mock.git("update-ref", "refs/heads/main", branch)
+    mock.end_pull(1, "merged", "lead")
+    assert "It was merged." in (await chat.hear("ended"))[1]
+    assert MOVED in await chat.say("hello", task="third")
+    assert not (await chat.list_pulls("ada")).entries
+
+
+async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past(chat, mock):
+    runner = chat.runner
+    head = mock.read_branch(mock.get_pull(1).branch)
+    await runner.stop()
+    mock.add_review(1, "lead", "commented", "Old remark")
+    await chat.restart("off")
+    assert "Old remark" in await chat.say(f"sh {COWBOY} pr show", task="second")
+    await runner.stop()
+    for pattern in ("pulls-*/a2a/*.json", "*.forge-request"):
+        for path in runner.channels.glob(pattern):
+            path.unlink()
+
+    mock.set_check(head, "unit", "failure")
+    await chat.restart()
+
+    async def is_read():
+        return (await chat.list_pulls("ada")).entries[0].age_s is not None
+
+    await until_async(is_read, WAIT_S, "the first reading")
+    mock.add_review(1, "lead", "commented", "New remark")
+    await chat.say(f"sh {COWBOY} pr show; {COWBOY} pr wait --settle 1", task="third")
+    mock.add_review(1, "lead", "approved")
+    _, notice = await chat.hear("notice")
+    assert notice.startswith("Pull request 1, `Cart`: `lead` has approved it. http")
