@@ -89,7 +89,7 @@ class Chat:
 @pytest.fixture
 async def chat(runner, mock, monkeypatch):
     for name in ("QUIET_INTERVAL_S", "ACTIVE_INTERVAL_S", "SOON_S"):
-        monkeypatch.setattr(poller, name, 0.5)
+        monkeypatch.setattr(poller, name, 1)
     for name in ("REVIEW_WAIT_MS", "SETTLE_MS"):
         monkeypatch.setattr(news, name, 0)
     monkeypatch.setattr(allowance, "PER_HOUR", 10**6)
@@ -143,6 +143,7 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
     assert not (await chat.list_pulls("ada")).entries
 
 
+@pytest.mark.suite("full")
 async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past(chat, mock):
     runner = chat.runner
     head = mock.read_branch(mock.get_pull(1).branch)
@@ -165,5 +166,6 @@ async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past
     mock.add_review(1, "lead", "commented", "New remark")
     await chat.say(f"sh {COWBOY} pr show; {COWBOY} pr wait --settle 1", task="third")
     mock.add_review(1, "lead", "approved")
+    await chat.hear("pushed")
     _, notice = await chat.hear("notice")
     assert notice.startswith("Pull request 1, `Cart`: `lead` has approved it. http")
