@@ -6,7 +6,7 @@ import pytest
 
 from corral.core.errors import CorralError
 from corral.local import service, unit_file, up_options
-from corral.local.config import key_copies
+from corral.local.config import isolation, key_copies
 from corral.local.push_access import parse_server
 from corral.runner.environment import Inheritance
 from corral.runner.forge.remotes import plan_forge
@@ -67,6 +67,7 @@ def test_the_remote_tells_where_the_token_goes(remote, settings, expected):
         (f"{FLAGS} --project-token=other=T", "no project 'other'"),
         (f"{FLAGS} --project-token=shop={TOKEN}", "takes NAME=VARIABLE"),
         (f"{FLAGS} --project-token=shop=UNSET", "UNSET is not set"),
+        ("--isolate --project=shop=~/shop --follow=fix", "needs a project with a token"),
         (f"{FLAGS} --project-forge=gitea", "takes NAME=KIND"),
         (f"{FLAGS} --project-forge=other=gitea", "--project-forge: there is no project"),
         (f"{FLAGS} --project-forge-url=shop=https://{TOKEN}@x.test", "without a login"),
@@ -90,6 +91,15 @@ def test_one_command_names_your_own_server(configure, shop, remote):
     forge = configuration.description.agents["scout"].forges["shop"]
     assert (forge.kind, forge.url, forge.repository) == ("gitea", "https://x.test:3000", "a/b")
     assert 'forge = "gitea"' in configuration.text
+
+
+@pytest.mark.parametrize("flag", ["--unattended", "--follow=fix"])
+def test_only_its_flag_lets_writers_start_turns(configure, shop, capsys, flag):
+    configuration = configure(f"{FLAGS} {flag} {AGENT}")
+    agent = configuration.description.agents["scout"]
+    isolation.announce_limits("scout", agent, shop)
+    is_warned = "can steer it and spend money" in " ".join(capsys.readouterr().err.split())
+    assert is_warned == ('follow = "fix"' in configuration.text) == (flag == "--follow=fix")
 
 
 FORK = """git remote add upstream https://github.com/big/shop

@@ -118,6 +118,11 @@ def _add_workspace_options(add: Callable[..., object]) -> None:
         metavar="NAME=URL",
         help="that server's web address, if the remote does not tell",
     )
+    add(
+        "--follow",
+        choices=("notify", "fix", "off"),
+        help="what its pull requests' failures, conflicts and reviews cause; default: notify",
+    )
     add("--default-project", metavar="NAME", help="where new conversations start")
     add("--shared-memory", action="store_true", help="let it keep notes across conversations")
 
@@ -178,6 +183,7 @@ def patch_settings(table: Tables, given: argparse.Namespace, *, merges: bool) ->
         for key in changes.keys() & {"projects", "mcp_servers"}:
             changes[key] = _merge_members(table.get(key, {}), changes[key])
     changes |= _read_tokens(table | changes, given)
+    changes |= _read_follow(table | changes, given)
     changes |= _read_sandbox_switch(table, given)
     if getattr(given, "unattended", False):
         changes |= unattended.choose_settings(table | changes)
@@ -211,6 +217,21 @@ def _read_tokens(table: Tables, given: argparse.Namespace) -> Tables:
                 hint = f"add --project {name}=PATH"
                 raise UsageError(f"{flag}: there is no project {name!r}", hint=hint)
             known[name] = known[name] | {key: value}
+    return {"projects": known}
+
+
+def _read_follow(table: Tables, given: argparse.Namespace) -> Tables:
+    """Return the table's `projects` if --follow changes those with a token."""
+    mode = getattr(given, "follow", None)
+    if mode is None:
+        return {}
+    known = dict(table.get("projects", {}))
+    names = [name for name, project in known.items() if project.get("token_env")]
+    if not names:
+        hint = "add --project-token NAME=VARIABLE"
+        raise UsageError("--follow needs a project with a token", hint=hint)
+    for name in names:
+        known[name] = known[name] | {"follow": mode}
     return {"projects": known}
 
 

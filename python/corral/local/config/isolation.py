@@ -98,6 +98,7 @@ def announce_limits(
         for project, forge in agent.forges.items()
         if forge.followed
     ]
+    warnings += _describe_follow_ups(agent)
     known = (*reach.allowed, *reach.closed)
     if reach.reserved and not reach.keyed and not any(host in known for host in reach.reserved):
         command = f"{hints.program()} sandbox --dir {shlex.quote(str(directory))} --agent {name}"
@@ -107,6 +108,15 @@ def announce_limits(
     warnings += _describe_exposure(agent, reach, variables)
     briefing = briefing or Briefing()
     briefing.explain(f"{name} is isolated", lines, warnings)
+
+
+def _describe_follow_ups(agent: OwnAgent) -> Iterator[str]:
+    for project, forge in agent.forges.items():
+        if agent.runner["projects"][project].get("follow") == "fix":
+            yield (
+                f"It fixes its pull requests by itself, so everybody who may write "
+                f"{forge.repository} can steer it and spend money, whatever --allow says."
+            )
 
 
 def _describe_relays(reach: apis.Reach) -> Iterator[str]:
