@@ -187,6 +187,7 @@ def test_every_setting_of_the_program_has_an_option() -> None:
         "shared_files",
         "kind",
         "missing_commands",
+        "follows_pulls",
     } == set(AgentEntry.model_fields)
 
 

@@ -78,11 +78,11 @@ class EventAdmission:
     async def _follow_push(self, before: Pull | None) -> Pull | None:
         """Return the chat of the event's task. Only a person's later request ends a stop."""
         request = await self.connection.fetchrow(SQL["request"], self.ghost, self.event.task)
-        if request is None:
-            return self._guess_chat() or before
+        stopped_at = before.stopped_at if before else None
+        if request is None:  # nothing proves that it is later
+            return before if stopped_at else self._guess_chat() or before
         if before and request["pull"]:  # a follow-up turn has pushed
             return before
-        stopped_at = before.stopped_at if before else None
         if before and stopped_at and request["task_seq"] < (before.task_seq or 0):
             return before
         return Pull(

@@ -152,6 +152,7 @@ async def test_a_stopped_task_gets_only_notices_until_a_later_request_pushes(cha
     await runner.settle("check", rings=True)
     notice = (await chat.wait_for_post("News check", DIRECT))["content"]
     assert (STOPPED in notice["body"], notice["msgtype"], runner.events) == (True, "m.text", [])
+    await runner.settle("unproved", task="purged")
     await runner.request()
     await runner.settle("review")
     assert runner.events == ["review"]

@@ -1,16 +1,21 @@
 """Late output reaches the outbox once, after the reply that it follows, and only if enabled."""
 
+from dataclasses import replace
+
 import pytest
 
-from corral.cowboy.engine import late_turns
+from corral.core.wire import status_facts
+from corral.core.wire.pulls import EventKind, PullEvent
+from corral.cowboy.engine import late_turns, outgoing
 from corral.runner.protocol.messages import Late, RunResult
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.deployment import ModelDeployment
 
+REPORT = RunResult("completed", b"report", "", went=True)
 
-def offer(model, after):
+
+def offer(model, after, report=REPORT):
     """Commit the runner's event, and return the channels of all late turns."""
-    report = RunResult("completed", b"report", "", went=True)
     event = Late("scout.a2a.0.5-1", report, after, 1, b"ada", b"room", None)
     driver = model.driver
     model.post(lambda: late_turns.accept_from_runner(driver.machine, driver.ledger, event))
@@ -32,3 +37,19 @@ def test_output_waits_for_the_reply_that_it_follows():
     assert offer(model, model.turn(entry).id) == []
     model.end_run(entry)
     assert offer(model, model.turn(entry).id) == [b"room"]
+
+
+def test_only_late_output_carries_an_event_of_a_pull_request():
+    event = PullEvent(id="e1", kind=EventKind.TURN, pull="p", number=12)
+    result = replace(REPORT, pull_event=event.encode())
+    model = ModelDeployment(late_output=True)
+    request = model.turn(stages.running(model))
+    machine = model.driver.machine
+    model.post(lambda: machine.on_finished(request.id, request.attempt, result))
+    offer(model, request.id, result)
+    facts = []
+    for turn in machine.turns.open.values():
+        fields = outgoing.outbox_fields(turn)
+        encoded = dict(zip(fields[::2], fields[1::2], strict=True)).get(status_facts.FACTS_FIELD)
+        facts.append((turn.late, status_facts.decode(encoded or "").pull_event))
+    assert facts == [(False, None), (True, event)]
