@@ -128,7 +128,7 @@ def test_a_stop_cancels_its_tasks_own_turn_although_another_person_approves_its_
 
 def test_a_failed_turn_counts_for_the_task_whose_command_ended_during_its_prompt(claude):
     claude.answer("detach_command")
-    claude.begin("track_command", "track_command")
+    claude.begin("track_command")
     claude.end(1)
     claude.take("fail")
     claude.settle()

@@ -11,9 +11,10 @@ from corral.local.servers.wait import until_true
 from corral.runner.acp import observers, prompt
 from corral.runner.acp.machine import waits
 from corral.runner.acp.output import late_output
+from corral.runner.acp.output.transcript import Transcript
 from corral.runner.protocol.late import RateLimit
 from corral.runner.protocol.messages import Forget, Late
-from tests.unit.runner.runner_host import WAIT_S
+from tests.unit.runner.runner_host import WAIT_S, prepare_request
 from tests.unit.runner.turns.conftest import STUB
 
 START_COMMAND = "sh sleep 600 >/dev/null 2>&1 & echo $!"
@@ -94,3 +95,20 @@ async def test_text_that_an_old_opencode_writes_after_its_response_is_the_reply(
 
     monkeypatch.setattr(prompt, "TRAILING_MAX_S", 0.05)
     assert await runner.say("end") == "The agent ended without a reply."
+
+
+@pytest.mark.suite("ci")
+async def test_late_output_works_without_a_conversation_as_in_release_0_3(runner):
+    await runner.start()
+    (pool,) = runner._starter._pools.values()
+    rules = pool.plan.output
+    late = late_output.LateOutput(pool.plan, pool.spool, lambda: Transcript(rules), lambda: 0)
+    late.start(None, "agent", prepare_request("turn"))
+    late.end_prompt(Transcript(rules))
+    late.update({"sessionUpdate": "agent_message_chunk", "content": {"type": "text", "text": "hi"}})
+    assert late.working
+    late.close("it was time")
+    first = await runner.wait_for(Late)
+    assert first.result.reply == b"hi"
+    assert (await commit(runner, first)).result.detail == "it was time"
+    assert not late.enabled
