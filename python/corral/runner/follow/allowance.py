@@ -1,7 +1,9 @@
 """Limit the requests that polling makes with one token. The count outlasts a restart."""
 
+import asyncio
 import contextlib
 import json
+from collections import defaultdict
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +24,11 @@ class Allowances:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._unwritten: dict[Path, tuple[float, int]] = {}
+        self._locks: dict[Path, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def find_lock(self, route: ForgeRoute) -> asyncio.Lock:
+        """Hold it from `read` to `spend`, so that two projects do not spend the same requests."""
+        return self._locks[self._locate(route)]
 
     def read(self, route: ForgeRoute) -> float:
         """Return the number of requests that may be made now, which is negative after a debt."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -116,6 +116,8 @@ class Follower:
         else:
             self._in_commands.discard(channel.directory)
             self.release_holds(chat.task)
+            if earlier := self._tracker.read_address(channel):  # this request replaces its retry
+                self.release_holds(earlier.task)
             with contextlib.suppress(OSError):  # on a full disk, the proxy refuses every push
                 self._tracker.begin_request(channel, request)
                 if not (chat.retry or request.resumed):
@@ -152,11 +154,11 @@ class Follower:
         self,
         channel: Channel,
         result: RunResult,
-        entries: Iterable[journal.Entry],
+        entries: Sequence[journal.Entry],
         findings: Mapping[str, push_texts.Finding],
     ) -> None:
         """Learn from a conversation's message, and from what its line says."""
-        self._tracker.catch_up(channel, _list_lost_openings(entries, findings))
+        self._tracker.catch_up(channel, _list_lost_results(entries, findings))
         is_command = channel.directory in self._in_commands
         self._in_commands.discard(channel.directory)
         has_replied = result.outcome == RunOutcome.COMPLETED
@@ -273,14 +275,17 @@ def _read_sightings(channel: Channel) -> sightings.Sightings:
     return sightings.read_sightings(channel.locate_record(records.FORGE_SIGHTINGS))
 
 
-def _list_lost_openings(
-    entries: Iterable[journal.Entry], findings: Mapping[str, push_texts.Finding]
+def _list_lost_results(
+    entries: Sequence[journal.Entry], findings: Mapping[str, push_texts.Finding]
 ) -> list[journal.Entry]:
-    """A kill can come between a pull request's creation and its entry."""
-    openings = []
+    """A kill can come between a push, or a pull request's creation, and its entry."""
+    results = []
     for entry in entries:
-        finding = findings.get(entry.branch)
-        pull = finding.status.pull if finding else None
-        if entry.step is Step.OPENING and pull and pull.state == "open":
-            openings.append(journal.Entry(Step.OPENED, entry.branch, url=pull.url))
-    return openings
+        if entry.branch not in findings:
+            continue
+        status = findings[entry.branch].status
+        if entry.step is Step.OPENING and status.pull and status.is_open:
+            results.append(journal.Entry(Step.OPENED, entry.branch, url=status.pull.url))
+        elif entry.step is Step.PUSHING and entry.commit == status.commit:
+            results.append(entry._replace(step=Step.PUSHED))
+    return [result for result in results if result not in entries]

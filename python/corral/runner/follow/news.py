@@ -108,7 +108,7 @@ def observe(record: Followed, view: View, now_ms: int) -> Followed:
     return record._replace(
         view=view,
         comparing_ms=(record.comparing_ms or now_ms) if is_comparing else 0,
-        reported=conditions if record.skips_past else reported,
+        reported=_list_past(view) if record.skips_past else reported,
         skips_past=False,
         since_ms=since_ms,
         changed_ms=now_ms if has_changed else record.changed_ms,
@@ -190,6 +190,17 @@ def _find_delay_ms(kind: Kind, status: Status) -> int:
     if kind in (Kind.FAILED, Kind.CANCELLED) and status.running:
         return FAILURE_WAIT_MS
     return SETTLE_MS if kind in (Kind.WAITING, Kind.PASSED) else 0
+
+
+def _list_past(view: View) -> list[str]:
+    """A forge may compare only when it is asked. Either result is then as old as the commit."""
+    conditions = list_conditions(view)
+    status = view.status
+    if status.has_conflict is None:
+        conditions.append(f"{Kind.CONFLICT}:{status.commit}")
+        if status.checks is Checks.PASSED:
+            conditions.append(f"{Kind.PASSED}:{status.commit}")
+    return conditions
 
 
 def _may_hold(condition: str, status: Status) -> bool:

@@ -62,6 +62,7 @@ class _Poll:
         self._forge = forge
         self._order = order
         self._views: dict[int, View | None] = {}
+        self._tried: set[int] = set()
         self._checked: list[int] = []
         self._bases: dict[str, str] = {}
         self._base_failures: dict[str, set[str]] = {}
@@ -85,12 +86,12 @@ class _Poll:
         due = [subject for subject in order.subjects if subject.depth]
         moved = await self._list_on_moved_bases() if order.uses_list else []
         for subject in (*changed, *due, *moved):
-            if subject.number not in self._views:
-                if self._views and client.requests >= order.requests_max:
+            if subject.number not in self._tried:
+                if self._tried and client.requests >= order.requests_max:
                     return False
                 await self._read(subject)
         for subject in order.subjects:
-            if client.requests < order.spare_requests and subject.number not in self._views:
+            if client.requests < order.spare_requests and subject.number not in self._tried:
                 await self._read(subject._replace(depth=Depth.CHECKS))
         return True
 
@@ -122,13 +123,23 @@ class _Poll:
         return self._bases[base]
 
     async def _read(self, subject: Subject) -> None:
+        """A pull request on which the forge fails does not hold up the others."""
+        self._tried.add(subject.number)
+        try:
+            self._views[subject.number] = await self._read_view(subject)
+        except ForgeError as error:
+            is_too_long = error.status == HTTPStatus.OK
+            if not is_too_long and error.status != HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise
+
+    async def _read_view(self, subject: Subject) -> View | None:
         pull = await self._forge.read_pull(subject.number)
         if pull is None:
-            self._views[subject.number] = None
-        elif pull.state != "open":
-            self._views[subject.number] = View(Status(pull.head, pull._replace(body="")))
-        else:
-            self._views[subject.number] = await self._read_open(subject, pull._replace(body=""))
+            return None
+        pull = pull._replace(body="")
+        if pull.state != "open":
+            return View(Status(pull.head, pull))
+        return await self._read_open(subject, pull)
 
     async def _read_open(self, subject: Subject, pull: Pull) -> View:
         forge = self._forge

@@ -59,7 +59,6 @@ class Poller:
         self.may_fix = means.plan.projects[project]["follow"] == "fix"
         self._means = means
         self._shelf = means.shelf
-        self._lock = asyncio.Lock()
         self._poked = asyncio.Event()
         self._due_s = 0.0
         self._limited_until_s = 0.0
@@ -108,7 +107,7 @@ class Poller:
                         await self._poked.wait()
                 continue
             self._due_s = math.inf
-            async with self._lock:
+            async with self._means.allowances.find_lock(self.route):
                 interval_s = await self._poll()
             self._due_s = min(self._due_s, mono_s() + interval_s)
 
@@ -116,7 +115,8 @@ class Poller:
         """Read all of one pull request now. Return None if that fails, or if it does not exist."""
         if mono_s() < self._limited_until_s:
             return None
-        async with self._lock:
+        async with self._means.allowances.find_lock(self.route):
+            record = self._shelf.records.get(record.key, record)  # a poll may have come first
             subject = Subject(record.number, record.view, Depth.ALL)
             outcome = await self._ask(Order(self.route, [subject], 1, may_fix=self.may_fix))
             keys = self._store_views([record], outcome)
@@ -149,6 +149,8 @@ class Poller:
 
     async def _choose_depth(self, record: Followed) -> Depth:
         """The events of a pull request that is worked on wait, so it is in no hurry."""
+        if self._refusal:  # only a whole reading can prove that the token has all its rights
+            return Depth.ALL
         depth = _find_depth(record)
         if depth and record.view and await self._means.is_worked_on(record):
             return Depth.NOTHING
@@ -184,7 +186,7 @@ class Poller:
         self._means.allowances.spend(order.route, outcome.requests)
         self._limited_until_s = mono_s() + min(outcome.wait_s, RATE_LIMIT_MAX_S)
         self._list_requests = outcome.list_requests or self._list_requests
-        if outcome.refusal or outcome.is_complete:  # an outage proves nothing about the token
+        if outcome.refusal or outcome.views:  # an outage proves nothing about the token
             self._refusal = outcome.refusal
         return outcome
 
@@ -195,8 +197,8 @@ class Poller:
             record = self._shelf.records.get(earlier.key)
             if record is None or record.number not in outcome.views:
                 continue
-            if record.changed_ms != earlier.changed_ms:  # Corral has pushed during the poll
-                continue
+            if record.changed_ms != earlier.changed_ms or record.reported != earlier.reported:
+                continue  # a push or a reply during the poll is newer than this view
             view = outcome.views[record.number]
             with contextlib.suppress(OSError):  # on a full disk, the next poll reads it again
                 if view is None or not _is_subject(record, view):

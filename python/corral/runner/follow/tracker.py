@@ -68,7 +68,7 @@ class Tracker:
             self._adopt_orphans(address)
 
     def catch_up(self, channel: Channel, found: Sequence[Entry] = ()) -> None:
-        """Read what is new. `found` are openings that only the server knows of."""
+        """Read what is new. `found` are results that only the server knows of."""
         with contextlib.suppress(OSError):  # on a full disk, the next call reads the same
             if address := self.read_address(channel):
                 self._read_journal(channel, address, found)
@@ -99,6 +99,8 @@ class Tracker:
                 if entry.step is Step.OPENED:
                     self._add_record(project, entry, address, is_past=is_past)
                 elif entry.step is Step.PUSHED and not is_past:
+                    if start and not self._list_records(project, entry.branch):
+                        self._revive(project, _find_opening(channel, entry.branch, start), address)
                     self._note_push(project, entry.branch, address)
             self._on_change(project)
         crashpoint(TRACKED)
@@ -121,11 +123,18 @@ class Tracker:
         )
         self._store(record)
 
+    def _list_records(self, project: str, branch: str) -> list[Followed]:
+        known = self._shelf.records.values()
+        return [record for record in known if (record.project, record.branch) == (project, branch)]
+
+    def _revive(self, project: str, opening: Entry | None, address: Address) -> None:
+        """Somebody may have reopened it. If not, its first reading drops it without an event."""
+        if opening and address.is_persons:
+            self._add_record(project, opening, address, is_past=True)
+
     def _note_push(self, project: str, branch: str, address: Address) -> None:
         """A person's new request takes the pull request over, and it may have turns again."""
-        for record in list(self._shelf.records.values()):
-            if (record.project, record.branch) != (project, branch):
-                continue
+        for record in self._list_records(project, branch):
             pushed = record._replace(changed_ms=wall_ms())
             if address.is_persons and not is_same_task(address, record.address):
                 pushed = pushed._replace(address=address, is_announced=False, turns=[])
@@ -204,6 +213,12 @@ def is_same_task(first: Address, second: Address) -> bool:
     if first.task:
         return first.task == second.task
     return first == second
+
+
+def _find_opening(channel: Channel, branch: str, end: int) -> Entry | None:
+    entries, _ = journal.read_entries(channel.locate_record(records.FORGE_JOURNAL), 0, end)
+    openings = [entry for entry in entries if entry.step is Step.OPENED and entry.branch == branch]
+    return openings[-1] if openings else None
 
 
 def _read_offset(channel: Channel) -> int:

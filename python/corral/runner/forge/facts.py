@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 class Pull(NamedTuple):
     """A pull request. Once it is closed or merged, `head` stays the last commit that it had.
 
-    Only `Forge.read_pull` fills in `has_conflict`, `merges_itself` and `ended_by`.
+    Only `Forge.read_pull` fills in `has_conflict`, `merges_itself`, `ended_by` and `is_by_bot`.
     """
 
     number: int

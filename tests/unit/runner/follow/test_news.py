@@ -103,6 +103,14 @@ def test_events_wait_for_what_may_still_come():
     assert not decide(news.observe(RECORD, see("passed"), NOW), 0)
 
 
+@pytest.mark.parametrize("has_conflict", [False, True])
+def test_the_past_stays_silent_when_the_forge_compares_late(has_conflict):
+    record = news.observe(RECORD._replace(skips_past=True), see("passed", has_conflict=None), NOW)
+    record = news.observe(record, see("passed", has_conflict=has_conflict), NOW)
+    assert not decide(record)
+    assert decide(news.observe(record, see("passed", has_conflict=not has_conflict), NOW))
+
+
 def test_only_a_persons_pull_request_gets_turns_and_only_five():
     record = news.observe(RECORD, see("failed"), NOW)
     assert decide(record._replace(turns=list("1234"))) == "turn failed"

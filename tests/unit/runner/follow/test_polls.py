@@ -58,6 +58,9 @@ async def test_a_poll_reads_what_has_changed_and_keeps_to_its_allowance(
         await poll(spare=100)
         assert [view.fails_on_base for view in views.values()] == [True, False, False]
 
+        forge.intercept = lambda request: Response(500) if request.path.endswith("/1") else None
+        assert list((await poll(spare=100)).views) == [2, 4]
+
         forge.intercept = lambda _: Response(429, {}, {"Retry-After": "900"})
         limited = await poll()
         assert (limited.wait_s, limited.refusal, limited.requests) == (900, "", 1)

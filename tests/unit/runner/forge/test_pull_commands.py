@@ -252,6 +252,7 @@ def test_a_command_means_the_current_branch_and_changes_only_its_homes(agent, fo
     assert "main has no pull request" in agent.run("show")
 
 
+@on_both
 def test_a_follow_up_only_counts_what_no_writer_has_written(agent, forge):
     agent.open("--body", "The task")
     agent.route["follow_up"] = {"number": 1, "branch": BRANCH}
@@ -262,6 +263,9 @@ def test_a_follow_up_only_counts_what_no_writer_has_written(agent, forge):
         forge.add_comment(1, author, text)
         forge.add_issue_comment(issue, author, text)
     shown = agent.run("show") + agent.run("show", str(issue), group="issue")
+    shown += agent.run("show", str(forge.add_issue("EVIL", "EVIL", "robot")), group="issue")
+    forge.add_commit("update")
+    shown += agent.run("show", str(forge.add_pull("update", "EVIL", "EVIL", "robot")))
     assert "EVIL" not in shown
     assert "The task" in shown
     assert shown.count("Rename it") == shown.count("has written them: 2 more.") == 2

@@ -169,3 +169,15 @@ async def test_a_request_deals_with_what_it_shows_and_release_0_9_leaves_no_past
     await chat.hear("pushed")
     _, notice = await chat.hear("notice")
     assert notice.startswith("Pull request 1, `Cart`: `lead` has approved it. http")
+
+    mock.end_pull(1, "closed", "lead")
+    await chat.hear("ended")
+    pull = mock.get_pull(1)
+    pull.state = "open"
+    pull.last_head = ""
+    await chat.say(f"sh {WORK}", task="fourth")
+    await chat.hear("pushed")
+    await until_async(is_read, WAIT_S, "the reopened pull request")
+    mock.set_check(mock.read_branch(pull.branch), "unit", "failure")
+    _, notice = await chat.hear("notice")
+    assert "`Cart`: A check has failed: `unit`. No turn starts, because it is approved" in notice

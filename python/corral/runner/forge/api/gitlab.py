@@ -74,7 +74,7 @@ class GitLab(Forge):
         if item is None:
             await self.read_repository()  # a hidden project also gives 404
             return None
-        pull = _parse_pull(item)
+        pull = _parse_pull(item)._replace(is_by_bot=await self._is_by_bot(item))
         if pull.state == "open":
             merges_itself = bool(item.get("merge_when_pipeline_succeeds"))
             return pull._replace(has_conflict=_parse_conflict(item), merges_itself=merges_itself)
@@ -191,6 +191,7 @@ class GitLab(Forge):
             title=item["title"],
             body=item["description"] or "",
             author=_parse_author(item),
+            is_by_bot=await self._is_by_bot(item),
         )
 
     async def list_issue_comments(self, issue: Issue) -> list[Comment]:
@@ -199,16 +200,21 @@ class GitLab(Forge):
         return await self._mark_bots(comments, _list_authors(discussions))
 
     async def _mark_bots(self, comments: list[Comment], users: list[Any]) -> list[Comment]:
+        bots = {user["username"] for user in users if await self._is_bot(user)}
+        return sort_comments([c._replace(is_bot=c.author in bots) for c in comments])
+
+    async def _is_by_bot(self, item: Any) -> bool:
+        return bool(item["author"]) and await self._is_bot(item["author"])
+
+    async def _is_bot(self, user: Any) -> bool:
         """Only a user's profile says that it is a bot. The names of tokens' accounts do too."""
-        for user in users:
-            login = user["username"]
-            if login not in self._bots:
-                is_bot = bool(re.match(r"(project|group)_\d+_bot", login))
-                if not is_bot:
-                    profile = await self.client.read_if_allowed(f"{self._root}/users/{user['id']}")
-                    is_bot = bool(profile and profile.get("bot"))
-                self._bots[login] = is_bot
-        return sort_comments([c._replace(is_bot=self._bots[c.author]) for c in comments])
+        login = user["username"]
+        if re.match(r"(project|group)_\d+_bot", login):
+            return True
+        if login not in self._bots:
+            profile = await self.client.read_if_allowed(f"{self._root}/users/{user['id']}")
+            self._bots[login] = bool(profile and profile.get("bot"))
+        return self._bots[login]
 
 
 def _list_authors(discussions: list[Any]) -> list[Any]:
