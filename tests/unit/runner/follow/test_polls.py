@@ -58,7 +58,8 @@ async def test_a_poll_reads_what_has_changed_and_keeps_to_its_allowance(
         await poll(spare=100)
         assert [view.fails_on_base for view in views.values()] == [True, False, False]
 
-        forge.intercept = lambda request: Response(500) if request.path.endswith("/1") else None
+        broken = (f"{forge.api_path}/pulls/1", f"{forge.api_path}/merge_requests/1")
+        forge.intercept = lambda request: Response(500) if request.path in broken else None
         assert list((await poll(spare=100)).views) == [2, 4]
 
         forge.intercept = lambda _: Response(429, {}, {"Retry-After": "900"})
