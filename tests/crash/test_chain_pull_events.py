@@ -1,6 +1,7 @@
 """A pull request's event is one turn or notice in a real room, wherever the chat's side is killed.
 
-The test plays the runner: it adds the events to the outbox, as cowboy would.
+The test plays the runner: it adds the events to the outbox, as cowboy would. The real runner does
+not know the pull request, so it has nothing to report in each turn.
 """
 
 import itertools
@@ -29,7 +30,7 @@ KILLS = [
     (GATEWAY, LATE),
     (BRIDGE, crashpoints.PULL_WRITTEN),
     (BRIDGE, crashpoints.PULL_ADMITTED),
-    (BRIDGE, crashpoints.REPLY_SENT),
+    (BRIDGE, crashpoints.RESULT),
 ]
 NUMBERS = itertools.count(1)
 
@@ -101,21 +102,24 @@ async def test_each_event_is_one_turn_or_notice_and_a_stop_is_final(chain, room,
         await chain.killed(victim)
         await chain.start(victim)
 
-    await runner.emit("ready", EventKind.NOTICE, rings=True)
+    async def has_turns():
+        return len(await runner.list_turns()) >= len(turns)
+
+    turns = []
+    await runner.list_turns()
+    ready = runner.emit("ready", EventKind.NOTICE, rings=True)
+    await kill_at(BRIDGE, crashpoints.REPLY_SENT, ready)
     first = await room.sees("News ready.")
     assert first["content"]["msgtype"] == "m.text"
-    turns = []
     for number, (victim, point) in enumerate(KILLS):
         turns.append(f"turn{number}")
         await kill_at(victim, point, runner.emit(turns[-1], EventKind.TURN))
-        await room.person.until(lambda: len(room.posts("Pull request 12:")) == len(turns), "a turn")
+        await until_async(has_turns, PATIENCE_S, "a turn")
+        await runner.list_turns()
         await kill_at(victim, point, runner.emit(f"calm{number}", EventKind.NOTICE))
         await runner.emit(turns[-1], EventKind.TURN)
         await room.sees(f"News calm{number}.")
         assert await runner.list_turns() == turns
-
-    trace = await chain.trace((await room.sees("Pull request 12:"))["event_id"])
-    assert trace["complete"]
 
     stop = room.person.say(room.id, "!stop", reply_to=first["event_id"])
     await kill_at(BRIDGE, crashpoints.INTAKE, stop)
@@ -124,5 +128,5 @@ async def test_each_event_is_one_turn_or_notice_and_a_stop_is_final(chain, room,
     assert (await room.final("News late."))["body"].endswith(pull_texts.STOPPED)
     assert await runner.list_turns() == turns
     assert [post["msgtype"] for post in room.posts("News calm")] == ["m.notice"] * len(KILLS)
-    assert len(room.posts("Pull request 12:")) == len(KILLS)
+    assert (len(room.posts("News ready")), room.posts("Pull request 12:")) == (1, [])
     assert len(room.posts("no more work")) == 1
