@@ -71,4 +71,4 @@ class WorkRun(TaskRun):
 def _describe(item: Item, conversation: int, fate: Fate) -> Entry:
     owner = (item.origin.sender or b"").decode(errors="replace")
     age_s = max(wall_ms() - item.started_ms, 0) // 1000
-    return Entry(conversation, item.kind, item.text, owner, age_s, fate)
+    return Entry(conversation, item.kind, item.text, owner, age_s, fate, item.origin.task)
