@@ -8,7 +8,7 @@ The Nth pass of POINT kills the victims with SIGKILL. A victim is `self` (the de
 of another process's pid file (`daemon`, `runner`, `redis`). Victims are dead before the armed
 process continues. `--hits FILE` gets a line for the first pass of each point, and a line before
 each kill. With `--orders FILE`, SIGUSR2 makes the process read more points from FILE and delete it.
-Their passes count from that moment.
+Their passes count from that moment. `--set MODULE.NAME=NUMBER` replaces a constant, such as a wait.
 
 The packaged services accept none of these arguments and cannot be armed.
 """
@@ -189,6 +189,7 @@ def parse(argv: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     parser.add_argument("--orders", type=Path)
     parser.add_argument("--program", default="cowboy", choices=["cowboy", "bridge", "gateway"])
     parser.add_argument("--plant", action="append", default=[])
+    parser.add_argument("--set", action="append", default=[], metavar="MODULE.NAME=NUMBER")
     parser.add_argument("--blockbuster", action="store_true")
     return parser.parse_args(own), rest
 
@@ -206,6 +207,14 @@ def tell_where(number: int, frame: FrameType | None) -> None:
     sys.stderr.flush()
 
 
+def set_constant(assignment: str) -> None:
+    path, _, number = assignment.partition("=")
+    module_name, _, name = path.rpartition(".")
+    module = importlib.import_module(module_name)
+    number_type = type(getattr(module, name))
+    setattr(module, name, number_type(number))
+
+
 def main(argv: Sequence[str], cli: Callable[[], object] | None = None) -> None:
     options, rest = parse(argv)
     trap = Trap(options.arms, options.hits, options.pids)
@@ -215,6 +224,8 @@ def main(argv: Sequence[str], cli: Callable[[], object] | None = None) -> None:
         signal.signal(signal.SIGUSR2, lambda *_: trap.obey(options.orders))
     if cli is None:
         cli = importlib.import_module(f"corral.{options.program}.main").cli
+    for assignment in options.set:
+        set_constant(assignment)
     if options.plant:
         from tests.harness.inbound import mutations
 

@@ -205,7 +205,7 @@ class GitHubMock(ForgeMock):
         merger = self._format_user(pull.ended_by) if pull.state == "merged" else None
         if self.is_comparing or pull.state != "open":
             return {"mergeable": None, "mergeable_state": "unknown", "merged_by": merger}
-        if self._has_conflict(pull):
+        if self.has_conflict(pull):
             return {"mergeable": False, "mergeable_state": "dirty", "merged_by": None}
         state = "draft" if pull.is_draft else "clean"
         return {"mergeable": True, "mergeable_state": state, "merged_by": None}

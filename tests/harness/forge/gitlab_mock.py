@@ -212,7 +212,7 @@ class GitLabMock(ForgeMock):
         }
 
     def _format_details(self, pull: MockPull) -> dict:
-        has_conflict = not self.is_comparing and self._has_conflict(pull)
+        has_conflict = not self.is_comparing and self.has_conflict(pull)
         if self.is_comparing:
             status, detailed = "checking", "checking"
         elif has_conflict:

@@ -394,7 +394,7 @@ class ForgeMock:
     def _find_merge_base(self, first: str, second: str) -> str:
         return self._run_git_once("merge-base", first, second).stdout.strip()
 
-    def _has_conflict(self, pull: MockPull) -> bool:
+    def has_conflict(self, pull: MockPull) -> bool:
         commits = (self._read_head(pull), self.read_branch(pull.base) or "")
         merge = self._run_git_once("merge-tree", "--write-tree", *commits)
         return "CONFLICT" in merge.stdout

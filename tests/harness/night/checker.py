@@ -1,7 +1,7 @@
 """Judge a night by the six rules for a task. It reads the room as a person would. No I/O."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 
 from tests.harness.night.evidence import Evidence, Fact
@@ -198,7 +198,9 @@ def check_notices(night: Evidence) -> Iterator[str]:
 RULES = (check_stops, check_order, check_retries, check_silence, check_progress, check_notices)
 
 
-def list_violations(night: Evidence) -> list[tuple[int, str]]:
+def list_violations(
+    night: Evidence, rules: Sequence[Callable[[Evidence], Iterator[str]]] = RULES
+) -> list[tuple[int, str]]:
     """Return the number of each broken rule, with what broke it."""
-    found = [(number, text) for number, check in enumerate(RULES, 1) for text in check(night)]
+    found = [(number, text) for number, check in enumerate(rules, 1) for text in check(night)]
     return list(dict.fromkeys(found))

@@ -99,6 +99,8 @@ def read_posts(events: Iterable[Event], ghost: str, sent: Mapping[str, str]) -> 
         text = " ".join(shown(event).split())
         if text.startswith("Schedule "):
             subject = "schedule"
+        elif header := re.match(r"Pull request \d+(,|: )", text):
+            subject = "pull" if header[1] == "," else "follow"
         is_progress = "corral.partial" in content and "!retry" not in text
-        if not is_progress and not text.startswith(("Working", "Waiting")):
+        if not is_progress and not re.match(r"(Pull request \d+: )?(Working|Waiting)", text):
             yield Fact(event["origin_server_ts"] / 1000, "posted", subject, text)

@@ -1,6 +1,7 @@
 """The nights that CI plays. Their seeds stand for the plans in fixed.txt, and draw nothing.
 
 An entry there has a plan as a night prints it, then the rule that it exercises with its story.
+Those in fixed_pulls.txt have a pull request.
 A story has patterns for facts that must happen in that order.
 """
 
@@ -8,10 +9,11 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.harness.night import pull_plans
 from tests.harness.night.evidence import Evidence
 from tests.harness.night.plans import Moment, Plan, Scene, draw_plan
 
-ENTRY = r"seed (\d+), (\w+): (.+?); (.+)\n  rule (\d): (.+)\n"
+ENTRY = r"seed (\d+), (\w+): (.+?); (.+)\n  rule (\d+): (.+)\n"
 SCENE = r"([\w ]+?)(?: \((\w+)\))?: (.+)"
 
 
@@ -25,7 +27,7 @@ class FixedNight(NamedTuple):
         return all(any(re.search(part, fact) for fact in facts) for part in self.story.split("; "))
 
 
-def _parse_night(entry: str) -> FixedNight:
+def _parse_night(entry: str, has_pull: bool) -> FixedNight:
     seed, manner, steps, places, rule, story = re.fullmatch(ENTRY, entry).groups("")
     scenes = []
     for place in places.split("; "):
@@ -33,12 +35,22 @@ def _parse_night(entry: str) -> FixedNight:
         scenes.append(Scene(Moment(moment), tuple(events.split(", ")), step))
     main = tuple(re.findall(r"main_\w+", steps))
     earlier = tuple(re.findall(r"earlier_\w+", steps))
-    plan = Plan(int(seed), manner, main, tuple(scenes), earlier)
+    plan = Plan(int(seed), manner, main, tuple(scenes), earlier, has_pull)
     return FixedNight(plan, int(rule), story)
 
 
-_ENTRIES = re.split(r"(?<=\n)(?=seed )", Path(__file__).with_suffix(".txt").read_text())
-NIGHTS = {night.plan.seed: night for night in map(_parse_night, _ENTRIES)}
+def _read_nights(name: str, *, has_pull: bool) -> dict[int, FixedNight]:
+    entries = re.split(r"(?<=\n)(?=seed )", Path(__file__).with_name(name).read_text())
+    nights = [_parse_night(entry, has_pull) for entry in entries]
+    return {night.plan.seed: night for night in nights}
+
+
+NIGHTS = _read_nights("fixed.txt", has_pull=False)
+PULL_NIGHTS = _read_nights("fixed_pulls.txt", has_pull=True)
+
+
+def choose_pull_plan(seed: int) -> Plan:
+    return PULL_NIGHTS[seed].plan if seed in PULL_NIGHTS else pull_plans.draw_plan(seed)
 
 
 def choose_plan(seed: int, manner: str = "") -> Plan:

@@ -3,6 +3,7 @@
 A prompt names a task as `TASK-SEED-NAME`. The model takes the first step whose result its request
 lacks, so it repeats one only if the agent has forgotten it. DIRECTORY/SEED has that night's tasks,
 gates, current fault and log, so nights do not disturb one another.
+A follow-up's prompt names no task, so the model first adds one to it.
 """
 
 import contextlib
@@ -19,12 +20,17 @@ from corral.runner.replies.quiet import QUIET_REPLY
 from tests.harness.agents import scripted_model
 from tests.harness.agents.scripted_model import Response, call_tool, offered_tools, transcript
 from tests.harness.night.plans import BACKGROUND, DELEGATED, HALT, PREVIEW, REPORT, TESTS, TIMERS
+from tests.harness.night.pull_plans import FOLLOW_UPS
 
 TASK = re.compile(r"TASK-(\d+)-([a-z]+)")
+FOLLOW_UP = re.compile(r"follows pull request \d+, whose branch `corral/(\w+)`")
+CAUSES = {"conflict": "It conflicts", "failed": "has failed", "review": "has a new review"}
+RETRY = "Go on with your follow-up"
 CALL_OFFS = ("[Request interrupted by user", unfinished_tasks.NOTE)
 CALLS_MAX = 4  # of one step
 LIMIT_S = 9_000  # from the start of the night. No other wait is as long.
 MENTIONS = {}  # in the last request, by night and step
+LOGGED = set()  # the follow-ups' prompts and reviews, by night
 ERRORS = {
     "throttle": (429, {"type": "rate_limit_error", "code": "rate_limit_exceeded"}, "Too fast"),
     "outage": (529, {"type": "overloaded_error"}, "Overloaded"),
@@ -64,7 +70,7 @@ class Request:
 
     def choose_step(self):
         """Return the task that the request is for, and its next step if it has one."""
-        steps = json.loads((self.folder / "tasks.json").read_text())
+        steps = self._read_steps()
         if self._is_called_off():
             return "dropped", None
         for task in self.tasks:
@@ -80,6 +86,14 @@ class Request:
         if self._has_finished(TESTS) and not self._is_done(REPORT):
             return "main", REPORT
         return "main", None
+
+    def _read_steps(self):
+        steps = json.loads((self.folder / "tasks.json").read_text())
+        for task in set(self.tasks) & set(FOLLOW_UPS):
+            steps[task] = [f"{task}_push"]
+            if f"-{task} for review" in self.text:
+                steps[task].insert(0, f"{task}_show")
+        return steps
 
     def _is_called_off(self):
         """Whether it was told to leave its latest task. Otherwise any wake continues that."""
@@ -158,6 +172,38 @@ class Request:
         return "spawn_agent", {"task_name": name, "fork_turns": "none", "message": prompt}
 
 
+def name_follow_ups(body, directory):
+    """Add its task to each follow-up's prompt. Log each prompt, and each review, at first sight.
+
+    A retry keeps the task of the prompt before it, if that is unanswered and has the same causes.
+    """
+    names = iter(FOLLOW_UPS)
+    folder = None
+    task = ""
+    open_causes = ""
+    news = []
+    for index, message in enumerate(body.get("messages", ())):
+        text = json.dumps(message)
+        if message["role"] == "user" and (prompt := FOLLOW_UP.search(text)):
+            folder = directory / (directory / f"{prompt[1]}.seed").read_text().strip()
+            causes = ",".join(kind for kind, words in CAUSES.items() if words in text)
+            if RETRY not in text or causes != open_causes:
+                task = next(names)
+            open_causes = causes
+            purpose = "review" if "review" in causes else "checks"
+            message["content"][-1]["text"] += f" TASK-{folder.name}-{task} for {purpose}"
+            news.append((index, f"{'resumed' if RETRY in text else 'prompted'} {task} {causes}"))
+        elif f"DONE-{task}" in text:
+            open_causes = ""
+        elif folder:
+            news += [(index, f"shown {task} {one}") for one in re.findall(r"REMARK-\w+", text)]
+    for index, line in news:
+        if (folder, index, line) not in LOGGED:
+            LOGGED.add((folder, index, line))
+            with (folder / "model.log").open("a") as log:
+                log.write(f"{time.time()} {line}\n")
+
+
 def cut_stream():
     yield "half an answ"
     raise ConnectionAbortedError
@@ -165,7 +211,8 @@ def cut_stream():
 
 class Handler(scripted_model.Handler):
     def follow_directives(self, messages, body):
-        named = TASK.search(str(messages))
+        name_follow_ups(body, self.server.directory)
+        named = TASK.search(str(list(transcript(body))))
         if named is None or messages[-1][0] == "running script":
             super().follow_directives(messages, body)
             return

@@ -14,6 +14,7 @@ REFUSALS = (*CURABLE, "incurable")
 OWN_KILLS = ("kill program", "kill adapter")
 SHARED_KILLS = ("kill runner", "kill everything", "restart")  # they hit every conversation
 KILLS = (*OWN_KILLS, *SHARED_KILLS)
+RELAY_KILLS = ("kill bridge", "kill gateway", "kill daemon")  # shared too, but they end no turn
 
 SERVER = "earlier_server"
 TESTS = "main_tests"
@@ -31,6 +32,7 @@ TIMERS = (
 OTHER_TASKS = {
     "queued": ["queued_push"],
     "guest": ["guest_look"],
+    "again": ["again_push"],
     "later": ["later_look"],
     "schedule": ["schedule_look"],
     "helper": [DELEGATED],
@@ -45,6 +47,7 @@ class Moment(StrEnum):
     WAIT = "during a wait"
     RETRY = "as a retry starts"
     REPLIED = "after the reply"
+    CALM = "once all is reported"
 
 
 class Scene(NamedTuple):
@@ -68,6 +71,7 @@ class Plan:
     steps: tuple[str, ...]
     scenes: tuple[Scene, ...]
     earlier: tuple[str, ...] = ()
+    has_pull: bool = False  # its task opens a pull request
 
     @property
     def events(self) -> list[str]:
@@ -75,7 +79,7 @@ class Plan:
 
     @property
     def shared_kill(self) -> str:
-        return next((event for event in self.events if event in SHARED_KILLS), "")
+        return next((event for event in self.events if event in SHARED_KILLS + RELAY_KILLS), "")
 
     def __str__(self) -> str:
         scenes = "; ".join(map(str, self.scenes))

@@ -28,6 +28,7 @@ MODEL = "tests.harness.night.model"
 STUB = "tests.harness.night.stub_adapter"
 ADAPTERS = {STUB, "claude-agent-acp", "codex-acp"}
 JOBS_MAX = 16  # the bridge's `concurrency`
+VICTIMS = {"kill everything": list(VERBS)} | {f"kill {name}": [name] for name in VERBS}
 
 
 class NightStack(ChainStack):
@@ -71,9 +72,9 @@ class NightStack(ChainStack):
         }
 
     async def _enter(self) -> None:
-        await super()._enter()
         if self.lab is None:
             await self._start_model()
+        await super()._enter()
         self.guest = await self._closing.enter_async_context(await self.bridge.person("guest"))
         pool = asyncpg.create_pool(self.bridge.postgres.dsn("bridge"), min_size=1, max_size=2)
         self.pool = await self._closing.enter_async_context(pool)
@@ -92,15 +93,19 @@ class NightStack(ChainStack):
         while True:
             await self.person.sync()
 
-    async def interrupt(self, kill: str) -> None:
-        """Apply one of the plans' `SHARED_KILLS`, and start its victims again."""
-        victims = list(VERBS) if kill == "kill everything" else [RUNNER]
+    async def take_down(self, kill: str) -> list[str]:
+        """Apply a plan's shared kill, and return its victims."""
+        victims = VICTIMS.get(kill, [RUNNER])
         if kill == "restart":
             with announce_restart(one.parent for one in self.base.glob("far/**/runner.sock")):
                 await self.stop(RUNNER)
         else:
             await asyncio.gather(*map(self.kill, victims))
-        await asyncio.gather(*map(self.start, victims))
+        return victims
+
+    def read_lineage(self, folder: Path) -> list[int]:
+        """Return the ancestors of a night's latest command."""
+        return [int(pid) for pid in (folder / "lineage").read_text().split()]
 
     def kill_agent(self, kill: str, lineage: list[int]) -> bool:
         """Kill the adapter among a command's ancestors, or its program. False if it is gone."""

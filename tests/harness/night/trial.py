@@ -47,6 +47,9 @@ class Night:
     The nights that share the `barrier` each wait at their own moment for one shared kill.
     """
 
+    rules = checker.RULES
+    stall_s = STALL_S
+
     def __init__(self, stack: NightStack, plan: Plan, barrier: asyncio.Barrier) -> None:
         self.plan = plan
         self.overlaps: set[tuple[str, str]] = set()
@@ -79,6 +82,9 @@ class Night:
         finally:
             self._open_gates(*self._gates)
         return self
+
+    def list_violations(self) -> list[tuple[int, str]]:
+        return checker.list_violations(self.evidence, self.rules)
 
     async def _prepare(self) -> None:
         self._folder.mkdir()
@@ -157,7 +163,7 @@ class Night:
             if skips_waits and self._retry_at and await self._skip_wait():
                 continue
             is_busy = time.time() < self._busy_at + PAUSE_S
-            if self._measure_silence_s() > max(quiet_s, STALL_S if is_busy else 0):
+            if self._measure_silence_s() > max(quiet_s, self.stall_s if is_busy else 0):
                 break
             await wait.at(time.monotonic() + POLL_S)
         return False
@@ -217,9 +223,7 @@ class Night:
         if has_happened:
             self.overlaps.update((one, event) for one in ongoing)
         if event in (*plans.KILLS, *plans.REFUSALS) and scene and scene.step:
-            self._fault = event
-            ending = f"{checker.WAITS}|{checker.GIVES_UP}"
-            await self._watch(lambda seen: self._retry_at or seen.after(began_at).search(ending))
+            await self._await_failure(event, began_at)
         elif event in ("!stop", "!new", "!status", "!retry"):
             await self._watch(lambda seen: seen.after(began_at).search(NO_WELCOME))
         elif event == plans.TESTS_END and plans.TESTS in ongoing and self._is_claude_waiting():
@@ -229,6 +233,11 @@ class Night:
         if event == "incurable":
             self._end_fault()
         await self._pause()
+
+    async def _await_failure(self, fault: str, began_at: float) -> None:
+        self._fault = fault
+        ending = f"{checker.WAITS}|{checker.GIVES_UP}"
+        await self._watch(lambda seen: self._retry_at or seen.after(began_at).search(ending))
 
     def _is_claude_waiting(self) -> bool:
         return self.plan.manner == "claude" and bool(self._retry_at)
@@ -247,7 +256,7 @@ class Night:
 
     async def _kill(self, kill: str) -> bool:
         if kill in plans.OWN_KILLS:
-            lineage = [int(pid) for pid in (self._folder / "lineage").read_text().split()]
+            lineage = self._stack.read_lineage(self._folder)
             self._record(kill)
             has_hit = await asyncio.to_thread(self._stack.kill_agent, kill, lineage)
             if not has_hit:
@@ -256,7 +265,8 @@ class Night:
         position = await self._barrier.wait()
         self._record(kill)
         if position == 0:
-            await self._stack.interrupt(kill)
+            victims = await self._stack.take_down(kill)
+            await asyncio.gather(*map(self._stack.start, victims))
         await self._barrier.wait()
         self._record("start")
         return True
@@ -334,7 +344,9 @@ def name_gate(scene: Scene) -> str:
     return f"{scene.step}.gate" if scene.moment is Moment.COMMAND else f"{scene.step}.hold"
 
 
-async def play_nights(stack: NightStack, drawn: Sequence[Plan]) -> AsyncIterator[Night]:
+async def play_nights(
+    stack: NightStack, drawn: Sequence[Plan], kind: type[Night] = Night
+) -> AsyncIterator[Night]:
     """Yield each night as it ends. Those with the same manner and shared kill run together."""
     groups: dict[tuple[str, str], list[Plan]] = {}
     for plan in drawn:
@@ -343,7 +355,7 @@ async def play_nights(stack: NightStack, drawn: Sequence[Plan]) -> AsyncIterator
 
     async def play(plan: Plan, barrier: asyncio.Barrier) -> Night:
         async with slots:
-            return await Night(stack, plan, barrier).play()
+            return await kind(stack, plan, barrier).play()
 
     for (kill, manner), group in sorted(groups.items()):
         (stack.model_folder / "manner").write_text(manner)
