@@ -1,6 +1,7 @@
 """The server, the git repository and the controls that the forges' mocks share."""
 
 import base64
+import contextlib
 import itertools
 import json
 import os
@@ -111,6 +112,10 @@ NOT_FOUND = Response(404, {"message": "Not Found"})
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):  # the client was killed
+            super().handle()
 
     def serve(self) -> None:
         path, _, query = self.path.partition("?")

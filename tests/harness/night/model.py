@@ -24,7 +24,7 @@ from tests.harness.night.pull_plans import FOLLOW_UPS
 
 TASK = re.compile(r"TASK-(\d+)-([a-z]+)")
 FOLLOW_UP = re.compile(r"follows pull request \d+, whose branch `corral/(\w+)`")
-CAUSES = {"conflict": "It conflicts", "failed": "has failed", "review": "has a new review"}
+CAUSES = {"conflict": "It conflicts", "failed": "commit has failed", "review": "has a new review"}
 RETRY = "Go on with your follow-up"
 CALL_OFFS = ("[Request interrupted by user", unfinished_tasks.NOTE)
 CALLS_MAX = 4  # of one step

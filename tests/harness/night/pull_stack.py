@@ -14,7 +14,7 @@ from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.gateway import CLIENT
 from corral.local.stack.topology import IMPORT_ROOT
 from corral.runner.network.plan import ForgePlan, NetworkPlan
-from corral.runner.sandbox.confinement import HomesPlan, SandboxPlan
+from corral.runner.sandbox.confinement import COMMON_FOLDER, COMMON_PARTS, HomesPlan, SandboxPlan
 from corral.runner.supervision import processes
 from tests.harness.agents.lab import write
 from tests.harness.bridge.homeserver import ready_to_start
@@ -103,9 +103,8 @@ class PullStack(NightStack):
         await super()._enter()
 
     def _prepare_project(self) -> None:
-        for folder in ("home", "user"):
-            (self.base / folder).mkdir()
-        write(self.base / "homes/common/.config/git/config", "")
+        for folder in ("home", "user", *(f"homes/{COMMON_FOLDER}/{one}" for one in COMMON_PARTS)):
+            (self.base / folder).mkdir(parents=True)
         write(self.base / "secrets", f"{VARIABLE}={self.forge.token}")
         source = self.base / PROJECT
         for words in (
