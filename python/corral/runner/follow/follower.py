@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -67,6 +68,7 @@ class Follower:
             allowances=Allowances(directory),
             homes=conversations.locate_homes(agent, channels),
             is_worked_on=self._is_worked_on,
+            is_touched=partial(self._is_worked_on, asks_git=False),
         )
         names = [name for name in plan.forges if tracker.is_followed(plan, name)]
         self._pollers = {name: Poller(name, means) for name in names}

@@ -49,6 +49,7 @@ class Means:
     allowances: Allowances
     homes: Path
     is_worked_on: Callable[[Followed], Awaitable[bool]]
+    is_touched: Callable[[Followed], Awaitable[bool]]  # likewise, as far as is known without git
 
 
 class Poller:
@@ -152,7 +153,7 @@ class Poller:
         if self._refusal:  # only a whole reading can prove that the token has all its rights
             return Depth.ALL
         depth = _find_depth(record)
-        if depth and record.view and await self._means.is_worked_on(record):
+        if depth and record.view and await self._means.is_touched(record):
             return Depth.NOTHING
         return depth
 
