@@ -15,6 +15,9 @@ from tests.harness.night.trial import GHOST, Night, name_gate
 
 REVIEWER, APPROVER = WRITERS
 READINGS = 2  # of the pull request. A poll has then reported what the first one found.
+JOB_STALL_S = 300.0  # the runner makes one clone at a time, and each night needs two
+REPORT_STALL_S = 90.0
+TASK_POLLS_S = 8.0  # the runner may learn of a pull request only when its task ends
 TURN_ENDS = ("!stop", REPLY_STOP, *plans.REFUSALS, *plans.KILLS)
 
 
@@ -22,7 +25,6 @@ class PullNight(Night):
     """A night with a pull request. It samples the forge for what holds of that."""
 
     rules = pull_checker.RULES
-    stall_s = 90.0  # a turn first needs a poll, a clone and a sandbox
 
     def __init__(self, stack: PullStack, plan: Plan, barrier: asyncio.Barrier) -> None:
         super().__init__(stack, plan, barrier)
@@ -33,6 +35,10 @@ class PullNight(Night):
         self._holding: set[tuple[str, str]] = set()
         self._victims: list[str] = []  # only in the night that has killed them
         self._is_down = False
+
+    @property
+    def stall_s(self) -> float:
+        return JOB_STALL_S if self._open_jobs else REPORT_STALL_S
 
     async def _prepare(self) -> None:
         await super()._prepare()
@@ -108,12 +114,13 @@ class PullNight(Night):
     def _count_readings(self) -> int:
         return self._stack.readings[f"{self._forge.api_path}/pulls/{self._pull.number}"]
 
-    async def _await_polls(self) -> None:
+    async def _await_polls(self, limit_s: float) -> None:
         """Give the runner its chance to do what it should not."""
         if self._pull is None or self._pull.state != "open":
             return
         count = self._count_readings() + READINGS
-        await self._watch(lambda _: self._count_readings() >= count, self.stall_s)
+        until = time.time() + limit_s
+        await self._watch(lambda _: self._count_readings() >= count or time.time() > until, limit_s)
 
     # ------------------------------------------------------------ moments
 
@@ -133,7 +140,7 @@ class PullNight(Night):
         if scene.moment is not Moment.CALM:
             return await super()._reach(scene)
         if await self._watch(self._is_calm, skips_waits=True):
-            await self._await_polls()
+            await self._await_polls(REPORT_STALL_S)
         is_calm = await self._watch(self._is_calm, skips_waits=True)
         self._record("calm")
         return is_calm
@@ -157,7 +164,7 @@ class PullNight(Night):
                 if event in TURN_ENDS and scene.step:
                     moment = None
         if moment and scene.step and scene.events[-1] in FORGE_EVENTS:
-            await self._await_polls()
+            await self._await_polls(TASK_POLLS_S)
         self._open_gates(name_gate(scene))
 
     # ------------------------------------------------------------ events
@@ -215,5 +222,5 @@ class PullNight(Night):
                 self._record(REPLY_STOP)
                 stop = await person.say(self._room, "!stop", reply_to=event["event_id"])
                 self._sent[stop] = REPLY_STOP
-                await self._watch(lambda seen: seen.select("posted", REPLY_STOP), self.stall_s)
+                await self._watch(lambda seen: seen.select("posted", REPLY_STOP), REPORT_STALL_S)
                 return
