@@ -9,7 +9,9 @@ from typing import NamedTuple
 import pytest
 
 from tests.harness.night import chaos, checker
-from tests.harness.night.fixed import NIGHTS
+from tests.harness.night.fixed import NIGHTS, PULL_NIGHTS
+from tests.harness.night.pull_stack import open_pull_stack
+from tests.harness.night.pull_trial import PullNight
 from tests.harness.night.stack import JOBS_MAX, open_stack
 from tests.harness.night.trial import play_nights
 from tests.lint.repository import ROOT
@@ -24,8 +26,10 @@ class Mutation(NamedTuple):
     seed: int
     correct: str
     planted: str
+    options: tuple[str, ...] = ()
 
 
+PULLS = ("--pulls",)
 MUTATIONS = (
     Mutation(1, 1, "TASK_STOPPED: Action.STOP_TASK", "TASK_STOPPED: Action.LIST"),
     Mutation(2, 5, "job.origin = 'message' AND job.seq > older.seq", "false"),
@@ -36,19 +40,34 @@ MUTATIONS = (
     Mutation(5, 12, "may_retry = self._plan.auto_continue", "may_retry = False"),
     Mutation(5, 5, "return reset + AFTER_RESET", "return now + AFTER_RESET"),
     Mutation(6, 15, "The model is unavailable", "Usage limit reached"),
+    Mutation(7, 1, "[*returned.reported, *found.conditions]", "returned.reported", PULLS),
+    Mutation(8, 1, "greatest(p.stopped_at, t.stopped_at)", "NULL::timestamptz", PULLS),
 )
+
+
+async def list_problems(nights, fixed_nights):
+    problems = []
+    async for night in nights:
+        fixed = fixed_nights[night.plan.seed]
+        if night.list_violations() or not fixed.follows_story(night.evidence):
+            expected = f"expected: {fixed.story}; no violation"
+            problems.append(f"{chaos.describe_night(night, 'stub')}\n  {expected}")
+    return problems
 
 
 @pytest.mark.suite("ci")
 async def test_fixed_nights_exercise_each_rule_and_break_none():
     assert {fixed.rule for fixed in NIGHTS.values()} == set(range(1, len(checker.RULES) + 1))
-    problems = []
     async with open_stack("stub", JOBS_MAX) as stack:
-        async for night in play_nights(stack, [fixed.plan for fixed in NIGHTS.values()]):
-            fixed = NIGHTS[night.plan.seed]
-            if checker.list_violations(night.evidence) or not fixed.follows_story(night.evidence):
-                expected = f"expected: {fixed.story}; no violation"
-                problems.append(f"{chaos.describe_night(night, 'stub')}\n  {expected}")
+        nights = play_nights(stack, [fixed.plan for fixed in NIGHTS.values()])
+        problems = await list_problems(nights, NIGHTS)
+    assert not problems, "\n".join(problems)
+
+
+async def test_fixed_nights_with_a_pull_request_break_no_rule():
+    async with open_pull_stack(JOBS_MAX) as stack:
+        nights = play_nights(stack, [fixed.plan for fixed in PULL_NIGHTS.values()], PullNight)
+        problems = await list_problems(nights, PULL_NIGHTS)
     assert not problems, "\n".join(problems)
 
 
@@ -61,8 +80,9 @@ def test_a_planted_bug_breaks_its_rule(mutation, tmp_path):
     assert targets
     for file in targets:
         file.write_text(file.read_text().replace(mutation.correct, mutation.planted))
+    options = ["--seeds=1", f"--seed={mutation.seed}", *mutation.options]
     night = subprocess.run(
-        [sys.executable, "-m", chaos.__name__, "--seeds=1", f"--seed={mutation.seed}"],
+        [sys.executable, "-m", chaos.__name__, *options],
         env=os.environ | {"PYTHONPATH": f"{source}:{tmp_path}"},
         capture_output=True,
         text=True,

@@ -101,12 +101,8 @@ def _list_stops(night: Evidence) -> Evidence:
 
 def check_stops(night: Evidence) -> Iterator[str]:
     for stop in _list_stops(night):
-        asked_at = night.before(stop.at).select("did", "!stop", REPLY_STOP)[-1:]
-        since = night.after(Evidence(asked_at).first_at)
-        # The runner learns of a push a little after it, and at the latest before the reply.
-        is_pushing = night.before(stop.at).select("pushing", *PERSONS_PUSHES)
-        if is_pushing and since.search("DONE-queued") and night.select("did", "queued"):
-            continue
+        orders = night.before(stop.at).select("did", "!stop", REPLY_STOP)
+        since = night.after(orders[-1].at if orders else stop.at)
         revived_at = since.select("pushing", *PERSONS_PUSHES).first_at
         for fact in night.after(stop.at).before(revived_at):
             is_work = fact.what in ("prompted", "resumed", "asked", "started", "pushing")

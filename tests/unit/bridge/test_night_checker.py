@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.night import checker, plans
+from tests.harness.night import checker, plans, pull_checker, pull_plans
 from tests.harness.night.evidence import Evidence, Fact
 
 NOTICE = "posted main Usage limit reached. I will continue at 3"
@@ -15,9 +15,9 @@ LATE = f"did main; started main_tests; {END}; finished main_tests"
 TIMER = "fired earlier_timer"
 
 
-def judge(story):
+def judge(story, rules=checker.RULES):
     facts = [Fact(at, *line.split(" ", 2)) for at, line in enumerate(story.split("; "), 1)]
-    return checker.list_violations(Evidence(facts))
+    return checker.list_violations(Evidence(facts), rules)
 
 
 @pytest.mark.parametrize(
@@ -82,3 +82,59 @@ def test_a_seed_repeats_and_waits_for_at_most_one_shared_kill():
         plan = plans.draw_plan(seed)
         assert plan == plans.draw_plan(seed)
         assert sum(event in plans.SHARED_KILLS for event in plan.events) <= 1
+
+
+def follow_up(task, causes):
+    return f"prompted {task} {causes}; posted follow Pull request 1: DONE-{task}"
+
+
+OPEN = f"did main; {END}"
+FAILED = f"{OPEN}; began failed a"
+TOLD = "posted pull Pull request 1, `Cart`: A check has failed"
+CANCELLED = f"{FAILED}; prompted fixa failed; did !stop; posted follow Pull request 1: Canceled"
+AGAIN = "did again; pushing again_push; pushed again_push; posted again DONE-again"
+FIVE = "; ".join(f"began failed {n}; {follow_up(f'fix{n}', 'failed')}" for n in "abcde")
+APPROVED = f"{OPEN}; began approved x; posted pull `lead` has approved it"
+
+
+@pytest.mark.parametrize(
+    ("rule", "reason", "story"),
+    [
+        (0, "", f"{FAILED}; began review r; {follow_up('fixa', 'failed,review')}"),
+        (0, "", f"{FAILED}; ceased failed a"),
+        (0, "", f"{FAILED}; did restart; posted follow I will not continue by myself"),
+        (0, "", f"{CANCELLED}; began failed b; {TOLD}"),
+        (0, "", f"{CANCELLED}; {AGAIN}; began failed b; {follow_up('fixb', 'failed')}"),
+        (0, "", f"{OPEN}; {FIVE}; began failed f; {TOLD}"),
+        (0, "", f"{APPROVED}; began failed a; {TOLD}"),
+        (7, "no turn or notice", FAILED),
+        (7, "no turn or notice", f"{CANCELLED}; began review r"),
+        (
+            7,
+            "more turns",
+            f"{FAILED}; {follow_up('fixa', 'failed')}; {follow_up('fixb', 'failed')}",
+        ),
+        (7, "more turns", f"{CANCELLED}; {TOLD}"),
+        (7, "more turns", f"{OPEN}; did visit; {follow_up('fixa', 'review')}"),
+        (8, "prompted fixb", f"{CANCELLED}; began failed b; {follow_up('fixb', 'failed')}"),
+        (8, "pushing fixa_push", f"{CANCELLED}; pushing fixa_push"),
+        (9, "more than 5", f"{OPEN}; {FIVE}; began failed f; {follow_up('fixf', 'failed')}"),
+        (9, "was approved", f"{APPROVED}; began failed a; {follow_up('fixa', 'failed')}"),
+        (9, "went through", f"{APPROVED}; pushing fixa_push; pushed fixa_push"),
+        (9, "did not wait", f"began failed a; {follow_up('fixa', 'failed')}; {OPEN}"),
+        (9, "visitor", f"{OPEN}; shown fixa REMARK-visitor"),
+        (10, "in place of a turn", f"{FAILED}; {TOLD}"),
+        (10, "in place of a turn", f"{CANCELLED}; {AGAIN}; began failed b; {TOLD}"),
+        (10, "neither a reply", f"{FAILED}; prompted fixa failed"),
+    ],
+)
+def test_a_pull_requests_evidence_breaks_only_its_rule(rule, reason, story):
+    violations = judge(f"{story}; did calm", pull_checker.RULES)
+    assert {number for number, _ in violations} == {rule} - {0}
+    assert all(reason in text for _, text in violations)
+
+
+def test_a_batch_of_seeds_with_a_pull_request_can_run_together():
+    for first in range(0, 200, pull_plans.BATCH):
+        batch = [pull_plans.draw_plan(first + offset) for offset in range(pull_plans.BATCH)]
+        assert len({(plan.manner, plan.shared_kill) for plan in batch}) == 1
