@@ -43,7 +43,7 @@ def test_a_good_night_breaks_no_rule(story):
         (1, "asked main_push", f"{STOP}; asked main_push"),
         (1, "asked main_push", f"posted !stop Ended: `step main_tests`.; {END}"),
         (1, "fired main_timer", f"{STOP}; fired main_timer"),
-        (1, checker.TIMER_REVIVES_TASK, f"{STOP}; {TIMER}; {END}"),
+        (1, "asked main_push", f"{STOP}; {TIMER}; {END}"),
         (1, "asked main_push", f"{STOP}; asked main_push; {TIMER}; {END}"),
         (1, "asked main_push", f"did !stop; posted main Canceled by you.; {TIMER}; {END}"),
         (1, "finished main_tests", f"started main_tests; {STOP}; {TIMER}; finished main_tests"),
