@@ -61,7 +61,8 @@ def store_records(folder, forge, count):
         pull = view.status.pull._replace(number=one.number, branch=one.branch, updated=one.updated)
         seen = view._replace(status=view.status._replace(pull=pull))
         record = Followed("shop", forge.repository, one.number, one.branch, pull.url, address, 0)
-        shelf.save(news.observe(record._replace(skips_past=True), seen, wall_ms() - 86_400_000))
+        record = record._replace(skips_past=True, read_ms=wall_ms())
+        shelf.save(news.observe(record, seen, wall_ms() - 86_400_000))
     (folder / "token").write_text(f"T={forge.token}\n")
     return plan
 

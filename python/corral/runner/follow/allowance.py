@@ -13,8 +13,8 @@ from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.storage.directories import make_private
 
 # With the reading that overdraws them, these stay below 1,000 in any hour.
-PER_HOUR = 840
-SAVED_MAX = 100
+PER_HOUR = 750
+SAVED_MAX = 200
 _HOUR_MS: Final = 3_600_000
 
 

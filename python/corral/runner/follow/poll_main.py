@@ -148,7 +148,7 @@ class _Poll:
         facts = Facts(pull.head, pull)
         if depth is Depth.ALL:  # the pull request's head can lag behind a push
             facts = facts._replace(commit=await forge.read_branch(pull.branch) or pull.head)
-            facts = await self._read_part(readings.add_comments(forge, facts), facts)
+            facts = await self._read_part(readings.add_reviews(forge, facts), facts)
         if depth >= Depth.CHECKS:
             facts = await self._read_part(readings.add_checks(forge, facts), facts)
             self._checked.append(subject.number)

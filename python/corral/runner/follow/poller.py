@@ -29,7 +29,7 @@ from corral.runner.sandbox.confinement import OUTSIDE
 QUIET_INTERVAL_S = 60.0
 ACTIVE_INTERVAL_S = 30.0
 SOON_S = 5.0  # after a push or a turn
-RECENT_MS: Final = 120_000  # after a change, the forge may still be catching up
+RECENT_MS: Final = 120_000  # after a change, further checks may still appear
 UNSURE_MS: Final = 10 * 60_000  # for a first check to appear, or a comparison to end
 RUNNING_MAX_MS: Final = 6 * 3_600_000
 RATE_LIMIT_MAX_S: Final = 3600.0
@@ -142,7 +142,7 @@ class Poller:
             await self._report_news(key)
         records = self.list_records()
         has_more = not outcome.is_complete and bool(outcome.views)
-        is_active = has_more or any(map(_find_depth, records))
+        is_active = has_more or any([await self._choose_depth(record) for record in records])
         interval_s = ACTIVE_INTERVAL_S if is_active else QUIET_INTERVAL_S
         now_ms = wall_ms()
         times_ms = [at for record in records for at in news.list_unreported(record).values()]
@@ -243,12 +243,14 @@ def _is_subject(record: Followed, view: View) -> bool:
 def _find_depth(record: Followed) -> Depth:
     """Return how much of it is due in any case."""
     age_ms = wall_ms() - record.changed_ms
-    if record.view is None or age_ms < RECENT_MS:
+    if record.view is None or not record.is_settled:
         return Depth.ALL
     status = record.view.status
     unreported = news.list_unreported(record) if record.address.channel else {}
     if any(due_ms <= wall_ms() for due_ms in unreported.values()):
         return Depth.ALL
+    if age_ms < RECENT_MS:
+        return Depth.CHECKS
     if status.running:
         return Depth.CHECKS if age_ms < RUNNING_MAX_MS else Depth.NOTHING
     if status.checks is Checks.NONE and age_ms < UNSURE_MS:

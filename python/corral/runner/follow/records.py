@@ -7,6 +7,7 @@ from corral.core.ids import hex_id
 from corral.runner.follow.views import View, parse_view
 
 QUIET_MAX_MS: Final = 14 * 86_400_000
+LAG_MS: Final = 10_000
 
 
 class Address(NamedTuple):
@@ -56,6 +57,11 @@ class Followed(NamedTuple):
     @property
     def key(self) -> str:
         return derive_key(self.project, self.repository, self.number)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether it was read well after its last change, which a forge can show piece by piece."""
+        return self.read_ms - self.changed_ms >= LAG_MS
 
     def is_dormant(self, now_ms: int) -> bool:
         """Whether it is no longer followed. A push through Corral revives it."""

@@ -44,9 +44,9 @@ class Shelf:
             self._load(path)
 
     def save(self, record: Followed) -> Followed:
-        """The time of a reading alone is not worth a write."""
+        """The time of a reading alone is not worth a write, once a change has settled."""
         known = self.records.get(record.key)
-        if known is None or known._replace(read_ms=record.read_ms) != record:
+        if not (known and known.is_settled and known._replace(read_ms=record.read_ms) == record):
             write_durably(self._locate(record), json.dumps(record.to_json()).encode())
         self.records[record.key] = record
         return record

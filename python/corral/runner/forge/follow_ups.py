@@ -40,7 +40,7 @@ async def _ask_forge(route: ForgeRoute) -> str:
             return "the pull request is no longer open"
         if pull.merges_itself:
             return "the pull request is now set to merge by itself, so only a person may push to it"
-        facts = await readings.add_comments(forge, Facts(pull.head, pull))
+        facts = await readings.add_reviews(forge, Facts(pull.head, pull))
     if make_status(facts).may_be_approved:
         return "the pull request is now approved, so only a person may push to it"
     return ""

@@ -40,6 +40,15 @@ async def add_comments(forge: Forge, facts: Facts) -> Facts:
     return facts._replace(comments=comments, writers=await read_writers(forge, authors))
 
 
+async def add_reviews(forge: Forge, facts: Facts) -> Facts:
+    """Like `add_comments`, but only a reviewer's rights are worth a request."""
+    if facts.pull is None:
+        return facts
+    comments = await forge.list_comments(facts.pull)
+    reviewers = [comment.author for comment in comments if comment.verdict]
+    return facts._replace(comments=comments, writers=await read_writers(forge, reviewers))
+
+
 async def read_writers(forge: Forge, authors: Iterable[str]) -> dict[str, bool | None]:
     """Return whether each author may write the repository."""
     writers: dict[str, bool | None] = {}

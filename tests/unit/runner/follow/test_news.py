@@ -7,10 +7,10 @@ import pytest
 
 from corral.bridge.matrix.markdown import to_html
 from corral.core import crashpoints
-from corral.runner.follow import news, shelf, texts, turns
+from corral.runner.follow import news, poller, shelf, texts, turns
 from corral.runner.follow.news import Obstacle
 from corral.runner.follow.records import Address, Followed
-from corral.runner.follow.views import View, add_reviews
+from corral.runner.follow.views import Depth, View, add_reviews
 from corral.runner.forge.facts import Check, CheckState, Comment, Pull, Verdict
 from corral.runner.forge.status import Facts, make_status
 from corral.runner.protocol.messages import decode_event
@@ -117,6 +117,15 @@ def test_only_a_persons_pull_request_gets_turns_and_only_five():
     assert decide(record._replace(turns=list("12345"))) == f"notice failed {Obstacle.TURN_LIMIT}"
     webhook = record._replace(address=ADDRESS._replace(is_persons=False))
     assert decide(webhook) == f"notice failed {Obstacle.NO_PERSON}"
+
+
+def test_a_change_is_read_whole_once_more_and_then_only_its_checks(monkeypatch):
+    record = news.observe(RECORD._replace(skips_past=True), see("passed"), NOW)
+    depths = []
+    for read_s, now_s in ((0, 30), (30, 60), (90, 120)):
+        monkeypatch.setattr(poller, "wall_ms", lambda now_s=now_s: NOW + now_s * 1000)
+        depths.append(poller._find_depth(record._replace(read_ms=NOW + read_s * 1000)))
+    assert depths == [Depth.ALL, Depth.CHECKS, Depth.NOTHING]
 
 
 def open_shelf(folder):

@@ -43,9 +43,11 @@ async def test_a_poll_reads_what_has_changed_and_keeps_to_its_allowance(
 
         forge.set_role("lead", "write")
         forge.add_review(2, "lead", "changes requested", "Why?")
+        forge.add_comment(2, "visitor", "Me too")
         forge.end_pull(3, "merged")
         assert list((await poll()).views) == [2, 3]
         assert [review.author for review in views[2].reviews] == ["lead"]
+        assert not [one for one in forge.requests if "visitor" in one.path + one.raw_query]
         assert not views.pop(3).status.is_open
 
         base = forge.add_commit("main", {"d": "other"})
