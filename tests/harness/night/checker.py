@@ -7,7 +7,7 @@ from itertools import pairwise
 from tests.harness.night.evidence import Evidence, Fact
 from tests.harness.night.plans import BACKGROUND, EARLIER_TIMER, KILLS, REPORT, SERVER, TESTS
 
-STOPPED = r"^Cancell?ed\b(?!\. The agent may)|because it was stopped"
+STOPPED = r"^(Pull request \d+: )?Cancell?ed\b(?!\. The agent may)|because it was stopped"
 WAITS = r"I will (continue|keep trying)"
 GIVES_UP = r"I will not continue|!retry"
 OVERTAKEN = "a later request has followed"

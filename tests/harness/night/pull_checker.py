@@ -29,7 +29,7 @@ NOTICES = {
     "ended": "It was (merged|closed)",
 }
 FIXABLE = ("failed", "conflict", "review")
-STOPPED = r"^(Pull request \d+: )?Cancell?ed\b|because it was stopped|I will start no more work"
+STOPPED = f"{checker.STOPPED}|I will start no more work"
 CUT_SHORT = rf"Cancell?ed\b|{checker.GIVES_UP}"
 PERSONS_PUSHES = (f"{AGAIN}_push", "queued_push")
 
@@ -101,7 +101,7 @@ def _list_stops(night: Evidence) -> Evidence:
 
 def check_stops(night: Evidence) -> Iterator[str]:
     for stop in _list_stops(night):
-        orders = night.before(stop.at).select("did", "!stop", REPLY_STOP)
+        orders = night.before(stop.at).select("did", "!stop")
         since = night.after(orders[-1].at if orders else stop.at)
         revived_at = since.select("pushing", *PERSONS_PUSHES).first_at
         for fact in night.after(stop.at).before(revived_at):
@@ -159,7 +159,7 @@ def _may_only_notify(night: Evidence, notice: Fact, began_at: float) -> bool:
         earlier = earlier.after(earlier.before(replies[-1].at).select("did", AGAIN)[-1].at)
     turns = {turn.subject for turn in _list_starts(earlier)}
     is_spent = len(turns) + len(list(_list_unseen_turns(earlier))) >= TURNS_MAX
-    return is_spent or bool(earlier.select("did", "!stop", REPLY_STOP))
+    return is_spent or bool(earlier.select("did", "!stop"))
 
 
 def check_turns(night: Evidence) -> Iterator[str]:

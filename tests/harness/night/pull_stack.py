@@ -25,12 +25,13 @@ from tests.lint.repository import ROOT
 
 PROJECT = "shop"
 VARIABLE = "SHOP_TOKEN"
+BASE = "mirror/main"  # of no remote, which spares each new clone two costly fetches
 WRITERS = ("reviewer", "lead")
 # The launcher sets these in the runner. Each poll is a process, so they stay seconds apart.
 CONSTANTS = (
-    "follow.poller.QUIET_INTERVAL_S=2",
-    "follow.poller.ACTIVE_INTERVAL_S=2",
-    "follow.poller.SOON_S=2",
+    "follow.poller.QUIET_INTERVAL_S=3",
+    "follow.poller.ACTIVE_INTERVAL_S=3",
+    "follow.poller.SOON_S=3",
     "follow.news.REVIEW_WAIT_MS=0",
     "follow.news.SETTLE_MS=0",
     "follow.allowance.PER_HOUR=10000000",
@@ -57,7 +58,9 @@ class PullStack(NightStack):
         agent = super()._configure_agent()
         cowboy = f"env PYTHONPATH={IMPORT_ROOT} {sys.executable} -m corral.cowboy.main"
         agent["environment"] |= GIT_ENV | {"COWBOY": cowboy}
+        agent["environment"]["SSL_CERT_FILE"] = os.devnull  # or each proxy and poll loads all CAs
         project = {"path": str(self.base / PROJECT), "token_env": VARIABLE, "follow": "fix"}
+        project["base_branch"] = BASE
         return agent | {
             "projects": {PROJECT: project},
             "default_project": PROJECT,
@@ -108,8 +111,9 @@ class PullStack(NightStack):
         write(self.base / "secrets", f"{VARIABLE}={self.forge.token}")
         source = self.base / PROJECT
         for words in (
-            ("clone", "-q", self.forge.bare, source),
+            ("clone", "-q", "--template=", self.forge.bare, source),
             ("-C", source, "remote", "set-url", "origin", self.forge.clone_url),
+            ("-C", source, "update-ref", f"refs/remotes/{BASE}", "main"),
         ):
             subprocess.run(["git", *words], env=GIT_ENV, check=True)
 

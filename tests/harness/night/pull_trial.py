@@ -15,7 +15,7 @@ from tests.harness.night.trial import GHOST, Night, name_gate
 
 REVIEWER, APPROVER = WRITERS
 READINGS = 2  # of the pull request. A poll has then reported what the first one found.
-JOB_STALL_S = 300.0  # the runner makes one clone at a time, and each night needs two
+JOB_STALL_S = 400.0  # the runner makes one clone at a time, and each night needs two
 REPORT_STALL_S = 90.0
 TASK_POLLS_S = 8.0  # the runner may learn of a pull request only when its task ends
 TURN_ENDS = ("!stop", REPLY_STOP, *plans.REFUSALS, *plans.KILLS)
@@ -219,7 +219,7 @@ class PullNight(Night):
         for event in reversed(person.timeline[self._room]):
             is_about_pull = event["content"].get("body", "").startswith("Pull request ")
             if event["sender"] == GHOST and is_about_pull:
-                self._record(REPLY_STOP)
+                self._deeds.append(Fact(time.time(), "did", "!stop", "in reply"))
                 stop = await person.say(self._room, "!stop", reply_to=event["event_id"])
                 self._sent[stop] = REPLY_STOP
                 await self._watch(lambda seen: seen.select("posted", REPLY_STOP), REPORT_STALL_S)
