@@ -153,7 +153,7 @@ class Poller:
         if self._refusal:  # only a whole reading can prove that the token has all its rights
             return Depth.ALL
         depth = _find_depth(record)
-        if depth and record.view and await self._means.is_touched(record):
+        if depth and record.is_read and await self._means.is_touched(record):
             return Depth.NOTHING
         return depth
 
@@ -194,6 +194,7 @@ class Poller:
     def _store_views(self, asked: Sequence[Followed], outcome: Outcome) -> list[str]:
         """Return the keys of the records that have a new view."""
         keys = []
+        now_ms = wall_ms()
         for earlier in asked:
             record = self._shelf.records.get(earlier.key)
             if record is None or record.number not in outcome.views:
@@ -206,8 +207,8 @@ class Poller:
                     self._shelf.remove(record)
                     continue
                 if record.number in outcome.checked:
-                    record = record._replace(read_ms=wall_ms())
-                self._shelf.save(news.observe(record, self._add_pusher(record, view), wall_ms()))
+                    record = record._replace(read_ms=now_ms)
+                self._shelf.save(news.observe(record, self._add_pusher(record, view), now_ms))
                 keys.append(record.key)
         return keys
 
@@ -247,9 +248,7 @@ def _find_depth(record: Followed) -> Depth:
         return Depth.ALL
     status = record.view.status
     unreported = news.list_unreported(record) if record.address.channel else {}
-    if any(due_ms <= wall_ms() for due_ms in unreported.values()):
-        return Depth.ALL
-    if age_ms < RECENT_MS:
+    if age_ms < RECENT_MS or any(due_ms <= wall_ms() for due_ms in unreported.values()):
         return Depth.CHECKS
     if status.running:
         return Depth.CHECKS if age_ms < RUNNING_MAX_MS else Depth.NOTHING

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from corral.core.ids import hex_id
-from corral.runner.follow.views import View, parse_view
+from corral.runner.follow.views import View, parse_time_ms, parse_view
 
 QUIET_MAX_MS: Final = 14 * 86_400_000
 LAG_MS: Final = 10_000
@@ -59,9 +59,18 @@ class Followed(NamedTuple):
         return derive_key(self.project, self.repository, self.number)
 
     @property
+    def is_read(self) -> bool:
+        """Whether it was read since its last change, such as a push through Corral."""
+        return self.view is not None and self.read_ms >= self.changed_ms
+
+    @property
     def is_settled(self) -> bool:
         """Whether it was read well after its last change, which a forge can show piece by piece."""
-        return self.read_ms - self.changed_ms >= LAG_MS
+        changed_ms = self.changed_ms
+        pull = self.view.status.pull if self.view else None
+        if pull and pull.updated:
+            changed_ms = min(changed_ms, parse_time_ms(pull.updated))
+        return self.is_read and self.read_ms - changed_ms >= LAG_MS
 
     def is_dormant(self, now_ms: int) -> bool:
         """Whether it is no longer followed. A push through Corral revives it."""

@@ -45,6 +45,10 @@ def parse_view(values: Sequence[Any]) -> View:
     return View(parse_status(status), [Review(*review) for review in reviews], *others)
 
 
+def parse_time_ms(time: str) -> int:
+    return round(datetime.fromisoformat(time).timestamp() * 1000)
+
+
 def add_reviews(view: View, facts: Facts, own_login: str) -> View:
     """`facts` has the comments."""
     comments = sorted(facts.comments or (), key=lambda comment: comment.time)
@@ -53,7 +57,7 @@ def add_reviews(view: View, facts: Facts, own_login: str) -> View:
     for review in standing:
         parts = _list_open_parts(review, comments)
         if parts and facts.writers.get(review.author) and not review.is_bot:
-            time_ms = round(datetime.fromisoformat(review.time).timestamp() * 1000)
+            time_ms = parse_time_ms(review.time)
             is_own = review.author.lower() == own_login.lower()
             verdict = str(review.verdict)
             reviews.append(Review(review.id, review.author, verdict, time_ms, parts, is_own))

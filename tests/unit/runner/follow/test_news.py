@@ -126,6 +126,9 @@ def test_a_change_is_read_whole_once_more_and_then_only_its_checks(monkeypatch):
         monkeypatch.setattr(poller, "wall_ms", lambda now_s=now_s: NOW + now_s * 1000)
         depths.append(poller._find_depth(record._replace(read_ms=NOW + read_s * 1000)))
     assert depths == [Depth.ALL, Depth.CHECKS, Depth.NOTHING]
+    late = news.observe(RECORD._replace(read_ms=NOW + MINUTE), see(updated=TIME), NOW + MINUTE)
+    assert poller._find_depth(late) is Depth.CHECKS
+    assert poller._find_depth(late._replace(changed_ms=NOW + MINUTE + 1)) is Depth.ALL  # a push
 
 
 def open_shelf(folder):
