@@ -321,6 +321,8 @@ class AcpRun(BaseRun):
         follower = self._pool.follower
         if follower is None:
             return None
+        if self._request.origin.pull and self._plan.auto_continue:  # nobody is there to retry it
+            conversation.work.mark_preparation()
         channel = conversation.workplace.channel
         self._consultation = asyncio.create_task(follower.begin_request(channel, self._request))
         await asyncio.wait([self._consultation])

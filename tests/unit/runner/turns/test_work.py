@@ -6,10 +6,12 @@ import os
 import pytest
 
 from corral.local.servers.wait import until_true
+from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.acp.work.work_log import WorkLog, WorkStore
 from corral.runner.protocol.messages import Finished, Forget, Go, Kill, Progress, Query, RunState
 from corral.runner.replies.redaction import Secrets
 from corral.runner.runs import acp_run as run
+from corral.runner.storage.directories import Channel
 from tests.unit.runner.runner_host import AGENT, WAIT_S
 
 KEY = "sk-it's-a-secret-value"
@@ -52,6 +54,17 @@ async def test_what_is_listed(runner, events, listed):
         elif (call := work.block("1", start("a"))) and event == "allow":
             work.approve(call)
     assert work.commit().decode() == (listed and f"{listed} There may be more.")
+
+
+async def test_a_preparation_is_a_safe_stop_only_until_its_prompt(tmp_path, blockbuster):
+    blockbuster.deactivate()
+    store = WorkStore(tmp_path / "work")
+    work = WorkLog(Secrets({}), tmp_path)
+    work.assign(store, "turn")
+    work.mark_preparation()
+    assert store.read_mark("turn").safe_stop_ms
+    work.begin_prompt(Interruptions(Channel(tmp_path, "session")), may_continue=False)
+    assert not store.read_mark("turn").safe_stop_ms
 
 
 async def test_the_list_spans_questions_but_not_prompts(runner):

@@ -222,6 +222,11 @@ class WorkLog:
         self._veto = obstacle
         self.commit()
 
+    def mark_preparation(self) -> None:
+        """Let a kill before `begin_prompt` be retried, because the model has done nothing yet."""
+        self._may_continue = True
+        self._update_mark()
+
     def begin_prompt(self, interruptions: Interruptions, *, may_continue: bool = False) -> None:
         """Store the list for the model too, until `end_prompt`."""
         self._may_continue = may_continue
@@ -230,6 +235,8 @@ class WorkLog:
         self._interruptions = interruptions
         if may_continue:
             self._commit_soon()
+        elif self._marked is None:
+            self._update_mark()
 
     def end_prompt(self, *, finished: bool) -> None:
         """Leave the list for the next prompt, unless the agent has finished this one."""
