@@ -31,7 +31,8 @@ DIRECTORY/requests.jsonl. While DIRECTORY/usage-limit holds a reset time, every 
 vendor's response to a subscription that is used up. While DIRECTORY/outage holds an HTTP status,
 every request gets that, or a closed connection for 0. DIRECTORY/refusal holds a status, an error
 and headers, as a JSON list. With 200, the error ends a stream of the Responses API. While
-DIRECTORY/review-outage exists, the automatic reviews of Claude and Codex fail.
+DIRECTORY/review-outage exists, the automatic reviews of Claude and Codex fail. While DIRECTORY/task
+exists, its text begins every conversation, so `RESUME` can script one that Corral starts.
 
 A tool is reached as a real model reaches it: Claude's deferred tools after a `ToolSearch`, and most
 of Codex's from a script for its `exec` tool. `CALL{{exec "source" }}` runs any such script.
@@ -221,8 +222,8 @@ def find_ending(body):
     return found[-1] if found and found[-1] != "SAY" else None
 
 
-def answer_housekeeping(text, body):
-    verdicts = re.findall(r"REVIEW\{\{(\w+)", json.dumps(body))
+def answer_housekeeping(text, task, body):
+    verdicts = re.findall(r"REVIEW\{\{(\w+)", task + json.dumps(body))
     if verdicts and "APPROVAL REQUEST END" in text:
         return Response([json.dumps({"outcome": verdicts[-1], "rationale": "Scripted"})])
     return Response(["A title"])
@@ -358,9 +359,10 @@ class Handler(BaseHTTPRequestHandler):
                 self.converse(body)
 
     def converse(self, body):
-        messages = [("user", ""), *transcript(body)]
-        role, text = messages[-1]
         tools, directory = offered_tools(body), self.server.directory
+        task = (directory / "task").read_text() if (directory / "task").exists() else ""
+        messages = [("user", task), *transcript(body)]
+        role, text = messages[-1]
         if not tools or "format" in (body.get("text") or {}) or "SUGGESTION MODE" in text:
             role = "housekeeping"  # the agent's own request, such as for a title
         model = body.get("model") or self.path
@@ -373,7 +375,7 @@ class Handler(BaseHTTPRequestHandler):
             self.send_outage(429)
             return
         if role == "housekeeping":
-            self.respond(answer_housekeeping(text, body), body)
+            self.respond(answer_housekeeping(text, task, body), body)
             return
         refusals = {
             "usage-limit": self.send_usage_limit,
