@@ -7,7 +7,7 @@ import functools
 import signal
 import time
 from collections import ChainMap
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
@@ -27,15 +27,12 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.intake import catchup, events
 from corral.bridge.intake.addressing import Addressing
 from corral.bridge.intake.agent_cards import AgentCards
-from corral.bridge.intake.background.notices import WorkNotices
 from corral.bridge.intake.background.queries import Queries
 from corral.bridge.intake.catchup import CatchUp
-from corral.bridge.intake.command_replies import AgentProfile
 from corral.bridge.intake.invites import InviteHandler
 from corral.bridge.intake.lookups import Lookups
 from corral.bridge.intake.loops import LoopBreaker
 from corral.bridge.intake.mentions import Ghosts
-from corral.bridge.intake.pull_overview import PullOverview
 from corral.bridge.intake.room_notices import RoomNotices
 from corral.bridge.intake.timed_retries import admit_retry, read_request
 from corral.bridge.ledger import automatic_retries, conversations, declared, restores
@@ -58,19 +55,20 @@ from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
+from corral.bridge.notice_setup import build_notices, make_power_check
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Limited, Problem, Unreachable
 from corral.bridge.scheduler.automatic_retries import AutomaticRetries
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.left_chats import LeftChats
 from corral.bridge.scheduler.loop import Scheduler
-from corral.bridge.settings import AgentSettings, BridgeSettings
+from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.deliveries import load_hooks
 from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.bridge.worker.homeserver import Homeserver
 from corral.bridge.worker.late_output import LateWatcher
-from corral.bridge.worker_options import agent_targets, describe_waits, job_policy
+from corral.bridge.worker_options import agent_targets, job_policy
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.errors import CorralError, UnavailableError
@@ -136,36 +134,6 @@ async def open_rooms(settings: BridgeSettings) -> AsyncIterator[MatrixRooms]:
             MatrixRooms(rooms_options(settings, accounts)) as rooms,
         ):
             yield rooms
-
-
-def _make_power_check(
-    rooms: MatrixRooms, level: int | None
-) -> Callable[[str, str], Awaitable[bool]] | None:
-    """Whether a user's power level in a room is at least `level`."""
-    if level is None:
-        return None
-
-    async def ask(room_id: str, user: str) -> bool:
-        actual = await rooms.power_level(room_id, user)
-        return actual is not None and actual >= level
-
-    return ask
-
-
-def _list_profiles(settings: BridgeSettings, rooms: MatrixRooms) -> dict[str, AgentProfile]:
-    profiles = {
-        key: AgentProfile(rooms.user_id(key), _choose_name(key, agent), agent.description)
-        for key, agent in settings.agents.items()
-    }
-    removed = {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}
-    return profiles | removed
-
-
-def _choose_name(key: str, agent: AgentSettings) -> str:
-    """An account is mentioned by its display name or its own name, never by its agent's key."""
-    if agent.account and not agent.display_name:
-        return agent.account[1:].partition(":")[0]
-    return agent.display_name or agent.localpart or key
 
 
 def _error_code(problem: Problem) -> str:
@@ -430,19 +398,8 @@ class Bridge:
         cards = AgentCards(agents)
         store = conversations.Conversations(ledger)
         policy = self._access
-        profiles = _list_profiles(settings, rooms)
-        notices = RoomNotices(ledger, rooms, directory, policy, profiles, cards=cards)
-        notices.order_per_conversation = settings.order == "conversation"
-        notices.waits = describe_waits(settings)
         queries = Queries(ledger, agents, cards)
-        is_admin = _make_power_check(rooms, settings.cancel_power_level)
-        names = {key: profiles[key].name for key in settings.agents}
-        notices.work = WorkNotices(
-            queries=queries, client=rooms, policy=policy, names=names, is_admin=is_admin
-        )
-        notices.pulls = PullOverview(
-            queries=queries, directory=directory, policy=policy, names=names
-        )
+        notices = build_notices(settings, policy, queries, rooms, directory)
         lookups = Lookups(rooms, directory, store)
         addressing = Addressing(self._users, policy, self._rules, store, lookups, cards, queries)
         joining: InviteHandler = InviteHandler(
@@ -462,7 +419,7 @@ class Bridge:
             ready=self.ready,
             invited=joining.enqueue,
             accepting=self.replica.active.is_set,
-            powerful=is_admin,
+            powerful=make_power_check(rooms, settings.cancel_power_level),
             addressing=addressing,
             noticed=notices.wake.set,
             encrypted=self._encryption.queue if self._encryption else None,

@@ -1,0 +1,64 @@
+"""Build the sender of room notices and command replies from the bridge's settings."""
+
+from collections.abc import Awaitable, Callable
+
+from corral.bridge.intake.background.notices import WorkNotices
+from corral.bridge.intake.background.queries import Queries
+from corral.bridge.intake.command_replies import AgentProfile
+from corral.bridge.intake.pull_overview import PullOverview
+from corral.bridge.intake.room_notices import RoomNotices
+from corral.bridge.limits import Policy
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.settings import AgentSettings, BridgeSettings
+from corral.bridge.worker_options import describe_waits
+
+
+def build_notices(
+    settings: BridgeSettings,
+    policy: Policy,
+    queries: Queries,
+    rooms: MatrixRooms,
+    directory: RoomDirectory,
+) -> RoomNotices:
+    profiles = _list_profiles(settings, rooms)
+    notices = RoomNotices(queries.ledger, rooms, directory, policy, profiles, cards=queries.cards)
+    notices.order_per_conversation = settings.order == "conversation"
+    notices.waits = describe_waits(settings)
+    is_admin = make_power_check(rooms, settings.cancel_power_level)
+    names = {key: profiles[key].name for key in settings.agents}
+    notices.work = WorkNotices(
+        queries=queries, client=rooms, policy=policy, names=names, is_admin=is_admin
+    )
+    notices.pulls = PullOverview(queries=queries, directory=directory, policy=policy, names=names)
+    return notices
+
+
+def make_power_check(
+    rooms: MatrixRooms, level: int | None
+) -> Callable[[str, str], Awaitable[bool]] | None:
+    """Whether a user's power level in a room is at least `level`."""
+    if level is None:
+        return None
+
+    async def ask(room_id: str, user: str) -> bool:
+        actual = await rooms.power_level(room_id, user)
+        return actual is not None and actual >= level
+
+    return ask
+
+
+def _list_profiles(settings: BridgeSettings, rooms: MatrixRooms) -> dict[str, AgentProfile]:
+    profiles = {
+        key: AgentProfile(rooms.user_id(key), _choose_name(key, agent), agent.description)
+        for key, agent in settings.agents.items()
+    }
+    removed = {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}
+    return profiles | removed
+
+
+def _choose_name(key: str, agent: AgentSettings) -> str:
+    """An account is mentioned by its display name or its own name, never by its agent's key."""
+    if agent.account and not agent.display_name:
+        return agent.account[1:].partition(":")[0]
+    return agent.display_name or agent.localpart or key
