@@ -187,7 +187,8 @@ def check_notices(night: Evidence) -> Iterator[str]:
             if step in night.before(post.at).list_unfinished():
                 yield f"{step} was called finished"
         repeats = since.before(since.select("did").first_at).select("posted", post.subject)
-        if any(repeat.text == post.text for repeat in repeats):
+        # Two reviews can have the same notice, so rule 7 counts those.
+        if post.subject != "pull" and any(repeat.text == post.text for repeat in repeats):
             yield f"posted twice: {post.text}"
     for post in night.search(WAITS):
         since = night.after(post.at)

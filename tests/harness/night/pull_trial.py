@@ -25,6 +25,7 @@ class PullNight(Night):
     """A night with a pull request. It samples the forge for what holds of that."""
 
     rules = pull_checker.RULES
+    poll_s = 0.5  # such a night mostly waits
 
     def __init__(self, stack: PullStack, plan: Plan, barrier: asyncio.Barrier) -> None:
         super().__init__(stack, plan, barrier)

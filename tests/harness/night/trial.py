@@ -48,6 +48,7 @@ class Night:
     """
 
     rules = checker.RULES
+    poll_s = POLL_S
     stall_s = STALL_S
 
     def __init__(self, stack: NightStack, plan: Plan, barrier: asyncio.Barrier) -> None:
@@ -165,7 +166,7 @@ class Night:
             is_busy = time.time() < self._busy_at + PAUSE_S
             if self._measure_silence_s() > max(quiet_s, self.stall_s if is_busy else 0):
                 break
-            await wait.at(time.monotonic() + POLL_S)
+            await wait.at(time.monotonic() + self.poll_s)
         return False
 
     def _measure_silence_s(self) -> float:

@@ -102,6 +102,7 @@ APPROVED = f"{OPEN}; began approved x; posted pull `lead` has approved it"
     [
         (0, "", f"{FAILED}; began review r; {follow_up('fixa', 'failed,review')}"),
         (0, "", f"{FAILED}; ceased failed a"),
+        (0, "", f"{CANCELLED}; began failed b; began failed c; {TOLD}; {TOLD}"),
         (0, "", f"{FAILED}; did restart; posted follow I will not continue by myself"),
         (0, "", f"{CANCELLED}; began failed b; {TOLD}"),
         (0, "", f"{CANCELLED}; {AGAIN}; began failed b; {follow_up('fixb', 'failed')}"),
