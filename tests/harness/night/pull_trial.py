@@ -33,6 +33,7 @@ class PullNight(Night):
         self._pull: MockPull | None = None
         self._head = ""
         self._checks: dict[str, str] = {}  # the state of each commit's check
+        self._results: set[tuple[str, str]] = set()  # every state that each has had
         self._holding: set[tuple[str, str]] = set()
         self._victims: list[str] = []  # only in the night that has killed them
         self._is_down = False
@@ -87,16 +88,19 @@ class PullNight(Night):
         return conditions
 
     def _change_forge(self, event: str) -> bool:
-        """Return False if there is no open pull request."""
+        """Return False if there is no open pull request, or its check has had that result."""
         self._sample_forge()
         pull = self._pull
         if pull is None or pull.state != "open":
+            return False
+        if (self._head, event) in self._results:  # a poll can miss a state that returns at once
             return False
         self._record(event)
         began_at = time.time()
         remark = f"REMARK-{len(self._deeds)}"
         if event in ("failure", "success"):
             self._checks[self._head] = event
+            self._results.add((self._head, event))
             self._forge.set_check(self._head, "unit", event)
         elif event == "conflict":
             self._forge.add_commit("main", {f"file-{self.plan.seed}": remark})
