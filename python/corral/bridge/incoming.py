@@ -250,6 +250,7 @@ class NoticeKind(StrEnum):
     OVER_BUDGET = "over_budget"
     ACCESS_LOST = "access_lost"
     TASK_STOPPED = "task_stopped"
+    RETRY_DROPPED = "retry_dropped"  # it only tells the agent, and is never posted
 
 
 RETRY_CONFIRMATIONS: Final = (NoticeKind.RETRY, NoticeKind.RETRY_PARTIAL)

@@ -110,6 +110,7 @@ async def _cancel(
     )
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, job_id, retry["ghost"])
     await connection.execute(SQL["end"], job_id, Reason.CANCELED, because)
+    await connection.execute(SQL["release_pulls"], job_id)
     await connection.execute(
         SQL["add_notice"], job_id, notice_id, text, [retry["failed_job"]], notify
     )

@@ -192,6 +192,14 @@ SELECT $2, 'schedule', coalesce(moved_to, room_id), ghost, sender,
   FROM bridge_delegations WHERE job_id = $1
 ON CONFLICT DO NOTHING;
 
+-- name: release_pulls
+-- The runner holds a pull request's events back until the retry $1 starts, so tell it of the end.
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, first_job)
+SELECT 'dropped-' || job_id, 'retry_dropped', coalesce(moved_to, room_id), ghost, sender, bridge_first_job(d)
+  FROM bridge_delegations AS d
+ WHERE job_id = $1 AND EXISTS (SELECT FROM bridge_pulls WHERE ghost = d.ghost)
+ON CONFLICT DO NOTHING;
+
 -- name: reopen_failure
 UPDATE bridge_delegations
    SET continue_at = NULL, resolved_at = NULL, resolved_by = NULL, resolved_note = NULL

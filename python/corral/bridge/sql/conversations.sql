@@ -381,7 +381,8 @@ WITH links AS (
 ), notices AS (
     DELETE FROM bridge_room_notices
      WHERE (reply_to IS NOT NULL OR kind IN ('schedule', 'held', 'alert', 'delayed', 'end_loops',
-                                              'over_budget', 'access_lost', 'task_stopped'))
+                                              'over_budget', 'access_lost', 'task_stopped',
+                                              'retry_dropped'))
        AND done_at < statement_timestamp() - $1::interval
 ), predecessors AS (
     DELETE FROM bridge_predecessors AS p

@@ -31,7 +31,7 @@ class WorkRun(TaskRun):
         self._report: list[Entry] | None = None
 
     async def _run(self) -> None:
-        if self._pool.follower and self._query.action is Action.STOP_TASK:
+        if self._pool.follower and self._request.origin.task:  # it is stopped, or gets no retry
             self._pool.follower.release_holds(self._request.origin.task)
         names = [name.encode() for name in self._request.origin.conversations]
         reports = [

@@ -41,6 +41,7 @@ class Runner:
         self.turns = []
         self.report = []
         self.work = []
+        self.tasks_named = []  # by queries
         self._cursors = itertools.count(1)
         script_failures(chat.agent)
         self._send = chat.agent.send
@@ -57,6 +58,8 @@ class Runner:
     async def _receive(self, sent):
         if sent.chat and sent.chat.steer:
             self.query = sent
+            if sent.chat.task:
+                self.tasks_named.append(sent.chat.task)
             text = work.encode_report(self.work)
             if sent.text == pulls.QUERY:
                 text = self.report and pulls.encode_report(self.report[1:])
@@ -250,6 +253,16 @@ async def test_a_turn_leaves_a_waiting_retry_alone_and_can_be_retried_by_hand(ch
     assert runner.events == ["first", "first"]
     assert len({turn.context_id for turn in runner.turns}) == 1
     assert len(chat.find_posts("all done", DIRECT)) == 2
+
+
+async def test_the_runner_learns_that_a_waiting_retry_is_dropped(chat, runner):
+    await chat.start()
+    await runner.request("fail limit,ok")
+    await runner.emit("opened", EventKind.PUSHED)
+    await chat.write("@scout !new", ALICE, DIRECT)
+    await chat.wait_for_post("I will not continue", DIRECT)
+    await chat.wait_for_row("SELECT bool_and(done_at IS NOT NULL) FROM bridge_room_notices")
+    assert runner.tasks_named == [runner.job["job_id"]]
 
 
 @quick

@@ -32,6 +32,7 @@ KINDS: Final = (
     NoticeKind.OVER_BUDGET,
     NoticeKind.ACCESS_LOST,
     NoticeKind.TASK_STOPPED,
+    NoticeKind.RETRY_DROPPED,
 )
 REPLY_WAIT_S: Final = 5.0  # for the ledger to record a reply that may be in the room already
 REPLY_POLL_S: Final = 0.1
@@ -89,6 +90,8 @@ class WorkNotices:
             return await self._list_work(row, conversations, usual)
         if row["kind"] == NoticeKind.NOTHING_TO_CANCEL:
             return await self._stop_work(row, conversations, usual)
+        if row["kind"] == NoticeKind.RETRY_DROPPED:
+            return await self._release_task(row, conversations)
         is_new = row["kind"] == NoticeKind.END_LOOPS
         action = _ACTIONS.get(row["kind"], Action.STOP)
         report = await self._send_stop(row, action, conversations, everyone=is_new)
@@ -105,6 +108,13 @@ class WorkNotices:
             self._format_fates(row, report.work),
             texts.format_silence(report.silent, self.names),
         )
+
+    async def _release_task(self, row: Row, conversations: list[Conversation]) -> Problem | None:
+        """A query that names a task tells the runner that no retry of it will come."""
+        query = Query(Action.LIST)
+        task = row["first_job"]
+        report = await self.queries.ask(row["notice_id"], query, conversations, row["sender"], task)
+        return Unreachable("agent_silent") if report.is_pending else None
 
     async def _list_work(
         self, row: Row, conversations: list[Conversation], requests: str | None
