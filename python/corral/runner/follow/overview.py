@@ -11,8 +11,9 @@ from corral.runner.forge.status_texts import describe_status
 def describe_record(record: Followed, now_ms: int, *, is_worked_on: bool) -> Entry:
     view = record.view
     if view is None or view.status.pull is None:
-        status = "The forge has not been asked yet."
-        return Entry(record.key, record.number, record.url, "", status, False, None)
+        return Entry(
+            record.key, record.number, record.url, "", status="", needs_person=False, age_s=None
+        )
     sentences = [describe_status(view.status), _describe_reviews(view)]
     if view.status.pull.is_draft:
         sentences.insert(0, "It is a draft.")
