@@ -3,17 +3,19 @@
 {
   pkgs,
   module,
-  hosts,
+  examples,
+  evaluateHost,
 }:
 let
   inherit (pkgs) lib;
 
   # The evaluation is the check; to build whole systems would take hours.
   evaluated =
-    name: host:
-    pkgs.writeText "example-${name}" (
-      builtins.unsafeDiscardStringContext host.config.system.build.toplevel.drvPath
-    );
+    name: example:
+    let
+      inherit ((evaluateHost example).config.system.build) toplevel;
+    in
+    pkgs.writeText "example-${name}" (builtins.unsafeDiscardStringContext toplevel.drvPath);
 
   prefixed = prefix: lib.mapAttrs' (name: lib.nameValuePair "${prefix}-${name}");
 in
@@ -28,5 +30,5 @@ in
   docs = pkgs.corral-docs;
   inherit (pkgs) a2a-bridge corral-gateway tamq;
 }
-// prefixed "example" (builtins.mapAttrs evaluated hosts)
+// prefixed "example" (builtins.mapAttrs evaluated examples)
 // prefixed "vm" (import ./vm-checks.nix { inherit pkgs module; })

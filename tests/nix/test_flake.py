@@ -126,6 +126,23 @@ def test_each_host_is_evaluated_once(checkout, tmp_path):
     assert log.count("a host") in (2, 4)  # older versions of Nix check both systems
 
 
+def test_an_example_is_evaluated_only_when_its_values_are_used(checkout, tmp_path):
+    """`nix flake check` would keep each configuration that it evaluates."""
+    config = "path:.#nixosConfigurations.agents-only.config"
+    failing = 'assertions = [ { assertion = false; message = "evaluated"; } ];'
+    edit("examples/agents-only.nix", "  system.state", f"{failing} system.state")(checkout)
+
+    def read(name):
+        return flake.run(checkout, tmp_path, f"{config}.{name}", *flake.WITH_SHIM, command="eval")
+
+    assert read("system.build.toplevel.type") == '"derivation"\n'
+    assert read("services.cowboy.enable") == "true\n"
+    with pytest.raises(nix.NixError, match="- evaluated"):
+        read("system.build.toplevel.drvPath")
+    with pytest.raises(nix.NixError, match="- evaluated"):
+        flake.check(checkout, tmp_path)
+
+
 def test_a_folder_of_hosts_is_several_machines(checkout: Path, tmp_path: Path) -> None:
     scenarios = checkout / "tests" / "vm" / "scenarios"
     scenarios.mkdir(parents=True, exist_ok=True)
@@ -150,12 +167,14 @@ MACHINE = """{
   boot.loader.grub.device = "/dev/sdb";
   fileSystems."/" = { device = "/dev/sdb1"; fsType = "xfs"; };
   networking.hostName = "mine";
+  system.autoUpgrade.enable = true;
   system.stateVersion = "25.05";
 }"""
 EXTENDED = """host: let c = host.config; in builtins.seq c.system.build.toplevel.drvPath [
   c.services.openssh.enable c.services.postgresql.settings.listen_addresses c.networking.hostName
   c.services.corral.public.enable c.services.a2a-bridge.encryption.enable (host.pkgs ? tamq)
   c.services.a2a-bridge.settings.merge_messages c.services.a2a-bridge.settings.order
+  c.systemd.services.nixos-upgrade.preStart
 ]"""
 
 
@@ -172,9 +191,9 @@ def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path
     # A named release would move a newer machine back.
     assert '"github:NixOS/nixpkgs/CHANNEL"' in (new / "flake.nix").read_text()
 
-    def evaluate():
+    def evaluate(name):
         return flake.run(
-            *(new, store, "--json", "path:.#nixosConfigurations.corral", *flake.WITH_SHIM),
+            *(new, store, "--json", f"path:.#nixosConfigurations.{name}", *flake.WITH_SHIM),
             *("--override-input", "corral", f"path:{pristine}"),
             *("--override-input", "sops-nix", f"path:{sops}"),
             *("--apply", EXTENDED),
@@ -182,9 +201,12 @@ def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path
         )
 
     with pytest.raises(nix.NixError, match=r"configuration\.nix is missing"):
-        evaluate()
+        evaluate("corral")
     (new / "configuration.nix").write_text(MACHINE)
-    assert json.loads(evaluate()) == [True, "192.0.2.7", "mine", *[True] * 4, "conversation"]
+    for name in ("corral", "mine"):  # plain nixos-rebuild asks for the second
+        *values, before_upgrade = json.loads(evaluate(name))
+        assert values == [True, "192.0.2.7", "mine", *[True] * 4, "conversation"]
+        assert "flake update nixpkgs" in before_upgrade
 
 
 def test_packaged_wheels_are_the_pinned_ones():

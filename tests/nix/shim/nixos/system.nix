@@ -38,6 +38,10 @@ in
       build = option (types.submoduleWith {
         modules = [ { freeformType = types.lazyAttrsOf (types.uniq types.unspecified); } ];
       }) { };
+      autoUpgrade = {
+        enable = flag false;
+        flake = option (types.nullOr types.str) null;
+      };
       preSwitchChecks = option (types.attrsOf types.str) { };
       nixos.release = option types.str lib.trivial.release;
     };
