@@ -25,6 +25,7 @@ writeShellApplication {
   ];
   text = ''
     export CORRAL_SYNAPSE_PYTHON=${synapse}/bin/python3
+    unset PYTHONPATH
     exec python3 -P -m corral.demo.main "$@"
   '';
 }

@@ -46,7 +46,8 @@ packages.buildPythonApplication {
   # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the
   # operator's programs (operator.nix), and runs and sessions their own python3. It also gives the
   # libraries only to the script, and not to children that are started with `sys.executable`. So
-  # the programs run in a virtual environment, which needs no environment variable.
+  # the programs run in a virtual environment, which needs no environment variable. With -I they
+  # ignore a dev shell's PYTHONPATH, and still pass it on.
   dontWrapPythonPrograms = true;
   postFixup = ''
     buildPythonPath "$out"
@@ -58,7 +59,7 @@ packages.buildPythonApplication {
     for directory in ''${program_PYTHONPATH//:/ }; do
       echo "import site; site.addsitedir('$directory')"
     done >"$venv/${python.sitePackages}/corral.pth"
-    sed -i "1c#!$venv/bin/python3" "$out"/bin/*
+    sed -i "1c#!$venv/bin/python3 -I" "$out"/bin/*
   '';
 
   # The tests need servers and a terminal: `./corral test` runs them, from a checkout.

@@ -64,6 +64,9 @@ let
       buildInputs = lib.optional isCompiled libgcc;
       dependencies = map (needed: packages.${needed}) wheel.needs or [ ];
       pythonImportsCheck = [ (if name == "agent-client-protocol" then "acp" else name) ];
+      meta = lib.optionalAttrs isCompiled {
+        sourceProvenance = [ lib.sourceTypes.binaryNativeCode ];
+      };
     };
 
   requirements = map parse project.dependencies;

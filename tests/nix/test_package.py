@@ -14,6 +14,7 @@ from corral.local.servers.wait import until
 from corral.main import cli as corral_cli
 from tests.harness.console import Console
 from tests.nix import hosts, nix
+from tests.vm.payload import WRAPPER
 
 SERVICES = nix.ROOT / "services"
 PACKAGE = f"(pkgs.callPackage {SERVICES}/corral/package.nix {{ }})"
@@ -135,16 +136,32 @@ def install_program(tmp_path):
     return program
 
 
-def test_corral_up_answers(tmp_path):
+def test_the_test_guest_starts_programs_as_the_package_does(tmp_path):
+    shebang = install_program(tmp_path).read_text().splitlines()[0]
+    assert shebang.split()[1:] == WRAPPER.splitlines()[0].split()[1:]
+
+
+def test_a_compiled_wheel_declares_that_it_is_binary():
+    declared = f"lib.filter (one: one.meta or {{ }} ? sourceProvenance) {PACKAGE}.dependencies"
+    assert hosts.one("[ ]", f"map (one: one.src.pname) ({declared})") == ["vodozemac"]
+
+
+def test_corral_up_answers_beside_another_pythons_libraries(tmp_path):
     program = install_program(tmp_path)
-    env, log = {"PATH": os.defpath, "HOME": str(tmp_path)}, tmp_path / "up.log"
+    libraries = tmp_path / "libraries"
+    libraries.mkdir()
+    (libraries / "click.py").write_text("raise ImportError('built for another Python')")
+    env = {"PATH": os.defpath, "HOME": str(tmp_path), "PYTHONPATH": str(libraries)}
+    log = tmp_path / "up.log"
+    agent = ["--env", "PYTHONPATH", "--", "sh", "-c", "rev; echo $PYTHONPATH"]
     folder = ["--dir", tmp_path / "up"]
     with log.open("w") as output:
-        up = subprocess.Popen([program, "up", *folder, "--", "rev"], env=env, stdout=output)
+        up = subprocess.Popen([program, "up", *folder, *agent], env=env, stdout=output)
     try:
         until(lambda: up.poll() is not None or "up:" in log.read_text(), 90, "corral up")
         reply = subprocess.check_output([program, "say", *folder, "stressed"], env=env, text=True)
         assert "desserts" in reply
+        assert str(libraries) in reply
         assert len(Console(log.read_text()).get("messages")["messages"]) == 1
     finally:
         up.terminate()

@@ -84,6 +84,8 @@ def format_unit(directory: Path, *, bridge: bool, origin: Path | None = None) ->
         raise UsageError("systemd cannot use this directory's name", hint="choose another --dir")
     # Every release knows this name of `corral.main`, so the unit still starts after a rollback.
     words = [sys.executable, "-P", "-m", "corral.overview.main", "up", "--service"]
+    if sys.flags.isolated:  # as in the Nix package: the saved PYTHONPATH is not for Corral
+        words[1] = "-I"
     words += ["--dir", str(directory)]
     if bridge:
         words.append("--bridge")
