@@ -56,7 +56,7 @@ in
         example = true;
         description = ''
           Whether each backup holds a full copy of the agents' folders in `/var/lib/cowboy-agents`,
-          without package caches. The home of an existing `user` is not included.
+          without package caches and Nix stores. The home of an existing `user` is not included.
         '';
       };
       includeSynapse = mkOption {

@@ -5,6 +5,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from corral.runner.sandbox import nix
+
 # Only what its tool downloads or builds again. `.cache` also has logins, such as Hugging Face's,
 # and `.m2/repository` may have the only copy of a library that was installed by hand.
 PACKAGE_CACHES: Final = (
@@ -13,6 +15,7 @@ PACKAGE_CACHES: Final = (
     ".cache/deno/npm",
     ".cache/deno/remote",
     ".cache/go-build",
+    ".cache/nix",
     ".cache/node-gyp",
     ".cache/node/corepack",
     ".cache/pip",
@@ -31,6 +34,7 @@ PACKAGE_CACHES: Final = (
     ".nuget/packages",
     ".yarn/berry/cache",
     "go/pkg/mod",
+    nix.PRIVATE_ROOT,
 )
 
 

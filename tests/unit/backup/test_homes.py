@@ -23,6 +23,7 @@ LEFT_OUT = (
     "isolated/.try-1/clone",
     "isolated/scout.tmp/1/tmp/file",
     f"{PERSON}/home/.cache/uv/wheel",
+    f"{PERSON}/home/.local/share/nix/root/nix/store/hello",
 )
 
 
