@@ -23,6 +23,7 @@ from corral.runner.network.hosts import LOCAL_NAMES, parse_entries, parse_url
 from corral.runner.planning.host_facts import FACTS_FILE, list_isolated
 from corral.runner.python_command import build_python_command
 from corral.runner.rehearsal.results import Need, Remedy, Result
+from corral.runner.rehearsal.running_runner import check_runner
 from corral.runner.rehearsal.stage import Setup
 from corral.runner.sandbox.confinement import Sandbox
 
@@ -105,6 +106,8 @@ def main() -> None:
         setup = _build_setup(agent, project, command)
         results = run_rehearsal(setup).results
         results += _check_forge_hosts(setup, results)
+        restart = f"Run: systemctl restart cowboy-runner-{agent}"
+        results += check_runner(setup, settings_of_host().runner_socket(agent), restart)
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
     except (CorralError, OSError) as error:

@@ -27,6 +27,7 @@ from corral.runner.network.hosts import Host
 from corral.runner.protocol.names import CLONES_FOLDER
 from corral.runner.rehearsal.checks import Report
 from corral.runner.rehearsal.results import Remedy
+from corral.runner.rehearsal.running_runner import check_runner
 from corral.runner.rehearsal.stage import Setup
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 from corral.runner.vendors.providers import find_key_provider
@@ -76,9 +77,7 @@ def _build_setup(
     if sandbox.network and stored.network:  # this shell may lack the key that closes them
         closed = (*sandbox.network.closed, *stored.network.closed)
         sandbox = replace(sandbox, network=replace(sandbox.network, closed=closed))
-    side = configuration.directory
-    if configuration.description.bridge is not None:
-        side /= "agents"
+    side = _locate_agents(configuration)
     sources = _read_sources(name, agent, side)
     clones = configuration.directory / CLONES_FOLDER
     if project in agent.forges:
@@ -97,6 +96,12 @@ def _build_setup(
         project=project,
         command=command,
     )
+
+
+def _locate_agents(configuration: Configuration) -> Path:
+    if configuration.description.bridge is None:
+        return configuration.directory
+    return configuration.directory / "agents"
 
 
 def _read_sources(name: str, agent: OwnAgent, side: Path) -> SourcesFile:
@@ -131,10 +136,13 @@ def _print_report(report: Report, configuration: Configuration, setup: Setup) ->
     """Return the exit status."""
     path = configuration.file.path
     applying = "Changed settings and new hosts apply from the agent's next start."
+    restart = f"To restart it, stop `{hints.program()} up` and start it again."
     if configuration.directory == unit_file.find_service():
         applying = f"To apply new settings or hosts, run: {hints.program()} service restart"
+        restart = f"Run: {hints.program()} service restart"
+    socket = _locate_agents(configuration) / "run" / setup.agent / "runner.sock"
     return print_results(
-        report.results,
+        [*report.results, *check_runner(setup, socket, restart)],
         partial(_word_remedy, configuration=configuration, setup=setup),
         failure=f"Fix these and repeat. Settings go under [agents.{setup.agent}] in {path}.",
         success=applying,

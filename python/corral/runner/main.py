@@ -33,9 +33,10 @@ from corral.runner.projects.rights import find_restrictions
 from corral.runner.protocol import messages as protocol
 from corral.runner.protocol import restart_lock
 from corral.runner.protocol.messages import Welcome
-from corral.runner.protocol.plan import Plan
+from corral.runner.protocol.plan import AcpPlan, Plan
 from corral.runner.protocol.report import FAULTS_MAX, Report, write_report
 from corral.runner.server import RunnerServer, lock
+from corral.runner.settings_digests import digest_project, digest_sandbox
 from corral.runner.starter import Starter
 from corral.runner.supervision import cgroup as cgroups
 from corral.runner.supervision import processes
@@ -234,7 +235,7 @@ class _Runner:
         forks = find_forks(options.inheritance)
         warnings = [*outdated, *restrictions, *forks, *self._list_script_warnings()][:FAULTS_MAX]
         all_faults = [*faults, *self._list_disk_faults(), *self._list_forge_faults()]
-        report = Report(search_path=search_path, faults=all_faults, warnings=warnings)
+        report = Report(search_path, all_faults, warnings, self._digest_settings())
         if report == self._reported:
             return
         with contextlib.suppress(OSError):  # on a full disk, the next check tries again
@@ -244,6 +245,17 @@ class _Runner:
                 _log.warning("prerequisite_missing", why=fault.text)
             for finding in outdated:
                 _log.warning("prerequisite_outdated", why=finding.text)
+
+    def _digest_settings(self) -> list[str] | None:
+        sandbox = self._options.inheritance.sandbox
+        if sandbox is None:
+            return None
+        digests = digest_sandbox(sandbox.plan)
+        for plan in self._options.plans.values():
+            if isinstance(plan, AcpPlan):
+                for name in plan.projects:
+                    digests |= digest_project(plan, name)
+        return list(digests)
 
     def _ping_watchdog(self, loop: asyncio.AbstractEventLoop) -> None:
         interval_s = self._notifier.watchdog_interval_s

@@ -134,6 +134,24 @@ def test_git_runs_nothing_of_the_agents_outside(shell):
     assert (home / "escaped").exists()
 
 
+def test_the_rehearsal_warns_only_while_the_running_agent_lacks_a_setting(shell):
+    create_repository(shell.folder / "shop", notes="text")
+
+    def rehearse():
+        with shell.start("sandbox", "--project=shop", "--", "true") as process:
+            return process.communicate(timeout=WAIT_S)[0]
+
+    with shell.up("--project=shop=shop", "--save", "--isolate", *name_acp_agent(shell)):
+        report = rehearse()
+        assert "passed  true" in report
+        assert "the running agent" not in report
+        (config,) = shell.glob("corral.toml")
+        host = 'allowed_hosts = ["docs.test"]\nisolate ='
+        config.write_text(config.read_text().replace("isolate =", host))
+        assert "It differs in the allowed host docs.test.\n        To restart it" in rehearse()
+    assert "the running agent" not in rehearse()
+
+
 def test_the_chat_agent_reaches_its_model_and_keeps_its_history(shell):
     with (
         model_api(lambda _: completion("Hello.")) as (url, requests),

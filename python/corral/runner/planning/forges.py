@@ -13,6 +13,7 @@ from corral.runner.forge.remotes import name_web_host, plan_forge
 from corral.runner.network.plan import ForgePlan
 from corral.runner.planning.git_servers import ask_git, find_server, is_changeable, parse_server
 from corral.runner.planning.upstreams import Upstreams
+from corral.runner.prerequisites import find_project_problem
 from corral.runner.projects import git_settings
 from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 
@@ -27,7 +28,9 @@ def add_forges(
             continue
         variables = Sandbox(plan).adapt_for_outside(os.environ)
         try:
-            if is_changeable(Path(project["path"]), variables, sandboxes):
+            if problem := find_project_problem(project):
+                forges[name] = ForgePlan(variable=variable, problem=problem)
+            elif is_changeable(Path(project["path"]), variables, sandboxes):
                 problem = "an agent can write its git settings, and so choose who gets the token"
                 forges[name] = ForgePlan(variable=variable, problem=problem)
             else:

@@ -17,11 +17,16 @@ FAULTS_MAX: Final = 20
 
 @dataclass(frozen=True)
 class Report:
-    """`search_path` is the PATH that runs inherit, if they inherit one."""
+    """What a runner reports about itself.
+
+    `search_path` is the PATH that runs inherit, if they inherit one. `settings` has the digests of
+    `settings_digests`, if the runner has a sandbox.
+    """
 
     search_path: str = ""
     faults: list[Finding] = field(default_factory=list)
     warnings: list[Finding] = field(default_factory=list)
+    settings: list[str] | None = None
 
 
 def write_report(socket: Path, report: Report) -> None:
