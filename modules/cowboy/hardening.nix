@@ -1,5 +1,5 @@
 # Sandboxes of an agent's units. See modules/README.md.
-{
+rec {
   daemon = import ../common/strict.nix // {
     IPAddressAllow = "localhost";
     IPAddressDeny = "any";
@@ -49,5 +49,10 @@
     ProtectKernelTunables = false;
     # It blocks openat2, which some builds of bubblewrap 0.12 require.
     RestrictSUIDSGID = false;
+    # Nix names each build's own UTS namespace. The runner has no capability to rename the host.
+    SystemCallFilter = runner.SystemCallFilter ++ [
+      "setdomainname"
+      "sethostname"
+    ];
   };
 }

@@ -54,7 +54,7 @@ let
       after = [ "network.target" ];
       startLimitIntervalSec = 0;
       reloadTriggers = [ (filter proxy) ];
-      reload = "kill -USR1 $MAINPID";
+      reload = ''kill -USR1 "$MAINPID"'';
       serviceConfig = import ./hardening.nix // {
         Type = "exec";
         ExecStart = "${lib.getExe' cfg.egressProxy.package "tinyproxy"} -d -c ${settings proxy}";

@@ -32,8 +32,9 @@ def test_only_the_isolated_runner_is_relaxed():
     new = after["cowboy-runner-b"]
     assert {key for key in old | new if old.get(key) != new.get(key)} == {
         *("ExecStart", "ProtectHostname", "ProtectKernelLogs", "ProtectKernelTunables"),
-        "RestrictSUIDSGID",
+        *("RestrictSUIDSGID", "SystemCallFilter"),
     }
+    assert new["SystemCallFilter"] == [*old["SystemCallFilter"], "setdomainname", "sethostname"]
 
 
 @pytest.mark.suite("ci")

@@ -49,6 +49,9 @@ def test_a_first_host_has_a_budget_and_an_operator(page):
 def test_the_snippets_of_a_page_form_a_valid_host(page):
     snippets = read_snippets(page)
     assert snippets
+    text = "".join(snippets)
+    if "claude-agent-acp" in text:  # the stub has no licences
+        assert 'allowUnfreePackages = [ "claude-code" ]' in text
     modules = " ".join([*map(module, snippets), CONTEXT.get(page, "")])
     wanted = f"{{ failed = {hosts.FAILED}; units = lib.attrNames config.systemd.units; }}"
     host = hosts.one(f"[ {modules} ]", wanted)

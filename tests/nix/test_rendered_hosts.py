@@ -2,10 +2,12 @@
 
 import json
 import re
+import subprocess
 from pathlib import Path
 
 import pytest
 
+from tests.lint.test_tools import SHELLCHECK
 from tests.nix import golden_host, nix, render, rendered_hosts, verify
 from tests.nix.render import derivations
 from tests.nix.render.outputs import BuildError
@@ -37,6 +39,18 @@ def test_systemd_has_nothing_to_say(path: Path) -> None:
 @each
 def test_every_unit_that_is_referred_to_exists(path: Path) -> None:
     assert verify.dangling(rendered(path)) == []
+
+
+def test_every_generated_script_passes_shellcheck(tmp_path):
+    """With `systemd.enableStrictShellChecks`, a finding fails the rebuild."""
+    files = {name: file.text for path in HOSTS for name, file in rendered(path).files.items()}
+    scripts = {text: name for name, text in files.items() if re.match(r"#!\S+/bash\b", text)}
+    assert any("MAINPID" in text for text in scripts)
+    for number, (text, name) in enumerate(scripts.items()):
+        (tmp_path / f"{number}-{Path(name).name}").write_text(text)
+    argv = [SHELLCHECK, *tmp_path.iterdir()]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout
 
 
 @each

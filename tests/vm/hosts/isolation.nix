@@ -69,6 +69,7 @@ in
           path = "/srv/shop";
           environment_script = "${pkgs.writeText "shop-env" "export SHOP_ENV=sourced"}";
           forge = "github";
+          follow = "fix";
           tokenFile = "/run/secrets/forge-token";
         };
       };
@@ -83,7 +84,11 @@ in
     corral-egress-scout = resolvesMocks;
     cowboy-runner-scout.environment.SSL_CERT_FILE = "/run/tls.pem";
     mock-upstream = mock "mock" "${../programs/upstream.py}";
-    mock-forge = mock "forge" "${../programs/forge.py} ${../../harness/forge/mocks.py}";
+    mock-forge = mock "forge" (toString [
+      "${../programs/forge.py}"
+      "${../../harness/forge/mock_server.py}"
+      "${../../harness/forge/github_mock.py}"
+    ]);
   };
 
   environment.systemPackages = [ pkgs.git ];

@@ -1,18 +1,40 @@
-"""The mock GitHub of the isolation scenario. Its argument is the file with the mocks."""
+"""The mock GitHub of the isolation scenario. Its arguments are the files of the server and mock.
+
+A POST to /review or /failure adds a writer's review or a failed check to the first pull request.
+"""
 
 import runpy
 import ssl
 import sys
 import threading
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
+
+
+def intercept(server, forge, request):
+    """Serve the controls, and keep the logs on a host that the agent's proxy refuses."""
+    if request.path == "/review":
+        forge.add_review(1, "carol", "changes_requested", "Rename the basket.")
+    elif request.path == "/failure":
+        forge.set_check(forge.read_branch(forge.get_pull(1).branch), "tests", "failure")
+    elif request.path.endswith("/logs"):
+        return server.Response(302, headers={"Location": "https://other.mock.test/log"})
+    else:
+        return None
+    return server.Response(200)
 
 
 def main():
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain("/run/tls.pem", "/run/secrets/tls.key")
-    forge = runpy.run_path(sys.argv[1])["GitHubMock"](Path("/run/forge"), port=9443)
+    server = SimpleNamespace(**runpy.run_path(sys.argv[1]))
+    sys.modules["tests.harness.forge.mock_server"] = server  # which the mock imports
+    forge = runpy.run_path(sys.argv[2])["GitHubMock"](Path("/run/forge"), port=9443)
     forge.token = Path("/run/secrets/forge-token").read_text(encoding="utf-8-sig").strip()
     forge.enable_tls(context, "git.mock.test")
+    forge.set_role("carol", "write")
+    forge.intercept = partial(intercept, server, forge)
     with forge:
         threading.Event().wait()
 

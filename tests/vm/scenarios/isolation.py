@@ -1,4 +1,4 @@
-"""Two people share an isolated agent, which asks for a host, pushes, and survives a SIGKILL.
+"""Two people share an isolated agent, which asks for a host, pushes, follows, and survives kills.
 
 Run it in a VM after changing the unit: a container can hide the settings that stop bubblewrap.
 """
@@ -20,6 +20,9 @@ GHOST = "@scout:corral.test"
 HOME = "/var/lib/cowboy-agents/scout"
 FORGE = "/run/forge/acme/shop.git"
 WAIT_S = 900  # an emulated machine takes minutes to start all services
+REHEARSE = "corral sandbox --agent scout --project shop --"
+CONTROL_FORGE = "curl -fsSk -X POST https://127.0.0.1:9443"
+SYSTEM = machine.succeed("readlink -f /run/current-system").strip()
 FETCH_DOCS = "curl -fsS https://docs.mock.test/"
 READ_ALL = "grep -rahos -D skip"
 EVERYWHERE = "/var /tmp /srv /home /run /dev/shm /proc/[0-9]*/environ /proc/[0-9]*/cmdline"
@@ -72,16 +75,27 @@ def count_commits(branches: str) -> int:
     return int(machine.succeed(f"git -C {FORGE} rev-list --count {branches}"))
 
 
-with subtest("everything is up, and the unit's home has a file from before"):
+def count_posts(person: Person, text: str) -> int:
+    events = json.loads(machine.succeed(person.read_room))["chunk"]
+    posts = [event["content"] for event in events if event["sender"] == GHOST]
+    return sum(text in post.get("body", "") for post in posts if "m.new_content" not in post)
+
+
+with subtest("everything is up, and the rehearsal names the missing project"):
     for unit in UNITS:
         machine.wait_for_unit(f"{unit}.service")
     machine.wait_for_open_port(9443)
+    expect(machine.fail(f"{REHEARSE} true 2>&1", timeout=WAIT_S), "/srv/shop is not a directory")
+
+with subtest("once it is cloned, the rehearsal asks for a restart; the unit's home has a file"):
     machine.succeed(
         f"umask 022 && git clone -q {FORGE} /srv/shop",
         "git -C /srv/shop remote set-url origin https://git.mock.test:9443/acme/shop.git",
         f"echo word-of-old >{HOME}/old && chown -R scout {HOME}/old && chown -R alice /srv/shop",
-        "systemctl restart cowboy-runner-scout",
     )
+    restart = "systemctl restart cowboy-runner-scout"
+    expect(machine.succeed(f"{REHEARSE} true", timeout=WAIT_S), "the token or remote", restart)
+    machine.succeed(restart)
     alice = Person("alice")
     bob = Person("bob")
 
@@ -102,6 +116,14 @@ with subtest("a sandbox has its credential, model and service, but no key, token
     expect(reply, "files wiki-token only", "secrets 1", "api reached", "service reached")
     expect(reply, "redis 1", "script sourced")
     machine.succeed("grep $(grep -o 'secret-[0-9a-f-]*' /run/secrets/api-key) /run/mock/requests")
+
+with subtest("a sandbox can name a nested one as Nix does, and `cowboy` ignores PYTHONPATH"):
+    reply = alice.run(
+        "echo host $(bwrap --unshare-user --unshare-uts --hostname nested --ro-bind / / uname -n)",
+        "mkdir ~/python && echo 'raise ImportError' | tee ~/python/json.py >~/python/re.py",
+        "PYTHONPATH=~/python cowboy post 'from a dev shell'; echo post $?",
+    )
+    expect(reply, "host nested", "post 0")
 
 with subtest("a chat is asked only for an askable host"):
     expect(alice.run(FETCH_DOCS), "403")
@@ -142,6 +164,31 @@ with subtest("homes, the clone and the granted host are still each person's own"
     assert count_commits("--branches=corral") == 3
     alice.wait_for(f"posted {alice.word}")
 
+with subtest("a review starts one turn, through a switch and a SIGKILL of every service"):
+    steps = "sh cowboy pr show | grep basket; git commit -q --allow-empty -m Three && git push -q"
+    reply = alice.run("cowboy pr open --title Basket --body Two", f"echo '{steps}' >~/next-steps")
+    expect(reply, "/acme/shop/pull/1")
+    alice.say("!pulls")
+    expect(alice.wait_for("Open pull requests:"), "/acme/shop/pull/1")
+    machine.succeed("systemctl kill --signal=STOP a2a-bridge", f"{CONTROL_FORGE}/review")
+    switch = f"{SYSTEM}/specialisation/changed/bin/switch-to-configuration test 2>&1"
+    machine.succeed(switch, timeout=WAIT_S)
+    # The runner has issued the event, and the stopped bridge cannot have started its turn.
+    is_issued = f"find {HOME} -name '*.json' | xargs grep -ls '\"issued\": *{{\"' | grep ."
+    machine.wait_until_succeeds(is_issued, timeout=WAIT_S)
+    machine.succeed(f"corral-vm kill {' '.join(UNITS + RELAYS)}")
+    alice.wait_for("Rename the basket.")
+    assert count_commits("--branches=corral") == 4
+    alice.say("!pulls")
+    alice.wait_for("A writer has requested changes.")
+    expect(alice.run("echo system $SYSTEM"), "system changed")
+    assert count_posts(alice, "Rename the basket.") == 1
+    assert count_posts(alice, "No person has sent this message") == 0  # a second turn's echo
+
+with subtest("the agent is told which host of a check's log the proxy refuses"):
+    machine.succeed(f"{CONTROL_FORGE}/failure")
+    expect(alice.run("cowboy pr show"), "could not download the log from other.mock.test")
+
 with subtest("no word reached the other person or the journal, and the old file is kept"):
     assert alice.word not in machine.succeed(bob.read_room)
     assert bob.word not in machine.succeed(alice.read_room)
@@ -150,6 +197,6 @@ with subtest("no word reached the other person or the journal, and the old file 
 
 with subtest("the operator rehearses the project under the unit's restrictions"):
     check = "sh -c 'test $SHOP_ENV = sourced && grep ^Seccomp:.2 /proc/self/status'"
-    machine.succeed(f"corral sandbox --agent scout --project shop -- {check} 2>&1", timeout=WAIT_S)
+    expect(machine.succeed(f"{REHEARSE} {check} 2>&1", timeout=WAIT_S), "All passed.")
 
 machine.shutdown()
