@@ -141,6 +141,13 @@ def test_the_test_guest_starts_programs_as_the_package_does(tmp_path):
     assert shebang.split()[1:] == WRAPPER.splitlines()[0].split()[1:]
 
 
+def test_the_packages_service_ignores_pythonpath_too(tmp_path):
+    interpreter = install_program(tmp_path).read_text().splitlines()[0].removeprefix("#!").split()
+    code = "from corral.local.unit_file import *; print(format_unit(Path('/up'), bridge=False))"
+    unit = subprocess.check_output([*interpreter, "-c", code], text=True)
+    assert re.search(r'(?m)^ExecStart=\S+ "?-I"? ', unit)
+
+
 def test_a_compiled_wheel_declares_that_it_is_binary():
     declared = f"lib.filter (one: one.meta or {{ }} ? sourceProvenance) {PACKAGE}.dependencies"
     assert hosts.one("[ ]", f"map (one: one.src.pname) ({declared})") == ["vodozemac"]
