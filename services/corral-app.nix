@@ -7,8 +7,8 @@
 }:
 writeShellScriptBin "corral" ''
   case ''${1-} in
-    adopt | check-aof | check-config | drain | explain | post | pr | query | reply | requests | \
-      resubmit | run | runner | schema | send | strip-aof-zeros | turns)
+    adopt | check-aof | check-config | drain | explain | issue | post | pr | query | reply | \
+      requests | resubmit | run | runner | schema | send | strip-aof-zeros | turns)
       exec ${corral}/bin/cowboy "$@"
       ;;
     backup | clones | doctor | status)
