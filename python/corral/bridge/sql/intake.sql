@@ -228,13 +228,25 @@ SELECT count(*), count(pg_notify('bridge_work', job_id)) FROM due;
 -- name: cancel_queued
 -- End unclaimed jobs at once, which frees their places; the notice is posted out of turn. $1 jobs,
 -- $2 who cancelled each. A job that is not returned was claimed, and gets a cancel control instead.
-WITH job AS (
+-- A pull request's turn that was never sent becomes its event's notice.
+WITH asked AS (
+    SELECT DISTINCT ON (job_id) * FROM unnest($1::text[], $2::text[]) AS a (job_id, by)
+), job AS (
     UPDATE bridge_delegations AS d
        SET state = 'denied', reason = 'canceled', notice_pending = 'canceled', prompt = NULL,
            canceled_by = asked.by, generation = generation + 1,
            terminal_at = statement_timestamp(), due_at = statement_timestamp()
-      FROM (SELECT DISTINCT ON (job_id) * FROM unnest($1::text[], $2::text[]) AS a (job_id, by)) AS asked
+      FROM asked
      WHERE d.job_id = asked.job_id AND state = 'pending' AND lease_owner IS NULL
+       AND NOT (origin = 'pull' AND pull_notice IS NOT NULL AND attempts = never_left)
+    RETURNING d.job_id
+), notice AS (
+    UPDATE bridge_delegations AS d
+       SET origin = 'late', canceled_by = asked.by, generation = generation + 1, wait_cause = NULL,
+           waiting_since = NULL, due_at = statement_timestamp()
+      FROM asked
+     WHERE d.job_id = asked.job_id AND state = 'pending' AND lease_owner IS NULL
+       AND origin = 'pull' AND pull_notice IS NOT NULL AND attempts = never_left
     RETURNING d.job_id
 ), ended AS (
     UPDATE bridge_delegation_controls
@@ -242,7 +254,7 @@ WITH job AS (
            terminal_at = statement_timestamp()
      WHERE job_id IN (SELECT job_id FROM job) AND terminal_at IS NULL
 )
-SELECT job_id, pg_notify('bridge_work', '') FROM job;
+SELECT job_id, pg_notify('bridge_work', '') FROM (TABLE job UNION ALL TABLE notice) AS stopped;
 
 -- name: redact_queued
 -- Deny jobs whose message was redacted before they started. No notice is posted. A released job may

@@ -28,7 +28,8 @@ async def settle_unsent(run: JobRun) -> bool:
     if job.pull_event is None or job.call_open or job.state is State.AWAITING_TASK:
         return False
     if job.origin is Origin.LATE:
-        await run.commit_result(Reason.ANSWERED, text=job.pull_notice or "")
+        text = join_paragraphs(job.pull_notice, job.canceled_by and pull_texts.STOPPED)
+        await run.commit_result(Reason.ANSWERED, text=text)
         return True
     if loss := await find_loss(run):
         await run.commit_result(Reason.OWNER_WITHOUT_ACCESS, code=loss)

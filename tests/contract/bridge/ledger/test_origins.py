@@ -34,6 +34,7 @@ LIMITS = {
     "spent budget": Limits(budgets=Budgets({(Scope.AGENT, "scout"): Budget(runs=0)})),
 }
 FULL, SPENT = "queue_room_capacity_rejected", "agent_budget_exhausted"
+ORIGINS = [origin for origin in Origin if origin is not Origin.PULL]  # see test_pulls.py
 # What becomes of a job whose agent asks Alice a question, for a message, a schedule, a webhook
 # and late output. A hook is the operator's, so it runs. Late output has done its work already.
 OUTCOMES = {
@@ -89,7 +90,7 @@ async def follow(bridge, policy, device):
 
 
 @pytest.mark.parametrize("obstacle", OUTCOMES)
-@pytest.mark.parametrize("origin", Origin)
+@pytest.mark.parametrize("origin", ORIGINS)
 async def test_an_origin_meets_an_obstacle(one_target, origin, obstacle):
     policy = Policy(Rate(0, 1), Rate(0, 1), **ACCESS.get(obstacle, {}))
     device = {REFUSED: "device_unverified"} if obstacle == "refused device" else {}
@@ -99,7 +100,7 @@ async def test_an_origin_meets_an_obstacle(one_target, origin, obstacle):
         outcome = await start(bridge, policy, origin, device) or await follow(
             bridge, policy, device
         )
-        assert outcome == OUTCOMES[obstacle][list(Origin).index(origin)]
+        assert outcome == OUTCOMES[obstacle][ORIGINS.index(origin)]
         answers = [sent.text for sent in bridge.peers.agent.sends if sent.task_id]
         assert answers == (["yes"] if outcome == "answered" else [])
 

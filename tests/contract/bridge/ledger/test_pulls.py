@@ -9,6 +9,7 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.chat import pull_texts
 from corral.bridge.intake import room_notices
+from corral.bridge.ledger import admin
 from corral.bridge.ledger.worker_lock import SQL as WORK
 from corral.bridge.scheduler import loop
 from corral.core.chat.commands import AgentKind
@@ -203,6 +204,20 @@ async def test_the_stop_of_a_turn_withdraws_no_request(chat, runner, script):
     await runner.settle("other", number=13)
     assert runner.events == ["first", "other"]
     assert len(chat.find_posts(STOPPED, DIRECT)) == 2
+
+
+async def test_a_turn_that_is_stopped_before_its_start_becomes_its_notice(chat, runner):
+    runner.scripts["first"] = "fail limit"
+    await chat.start()
+    await runner.request()
+    await runner.emit("first")
+    await chat.wait_for_row(WAITING)
+    await runner.emit("queued")
+    queued = "SELECT job_id FROM bridge_delegations WHERE queued_behind IS NOT NULL"
+    assert await admin.cancel(chat.ledger, await chat.wait_for_row(queued), by=ALICE) == "ended"
+    await chat.wait_for_post("News queued", DIRECT)
+    assert len(chat.find_posts(STOPPED, DIRECT)) == 1
+    assert runner.events == ["first"]
 
 
 @pytest.mark.parametrize("is_named", [True, False])
