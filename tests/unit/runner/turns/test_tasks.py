@@ -11,7 +11,7 @@ from corral.core.wire import work
 from corral.core.wire.chats import Chat
 from corral.core.wire.steering import STEER_ID
 from corral.core.wire.work import Action, Query
-from corral.local.servers.wait import until_true
+from corral.local.servers.wait import until_async, until_true
 from corral.runner.acp import agent_control
 from corral.runner.acp.session import slash_commands
 from corral.runner.acp.session.unfinished_tasks import NOTE
@@ -156,9 +156,12 @@ async def test_a_message_waits_for_an_own_turn_and_fails_with_it_unsent(runner, 
 
     await runner.continue_late()
     request = prepare_request(refused.turn, prompt=b"push", **name_task("push"))
-    while isinstance(refused, Refused):
+
+    async def is_accepted():
         runner.table.handle(request)
-        refused = await runner.wait_for(Prepared | Refused)
+        return isinstance(await runner.wait_for(Prepared | Refused), Prepared)
+
+    await until_async(is_accepted, WAIT_S, "the end of the own turn")
     runner.table.handle(Go(request.turn, 1))
     result = (await runner.wait_for(Finished)).result
     assert result.reply == (b"" if has_failed else b"push")
