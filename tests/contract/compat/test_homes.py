@@ -33,8 +33,8 @@ async def leave_files(chat, name):
 
 async def check_files(chat, name):
     """The chat's home and working directory have the files of this name, and no others."""
-    await ask(chat, "@scout sh echo has *.mark $(cd; ls *.mark) only", " only")
-    assert await chat.count(f"has {name}.mark {name}.mark only")
+    listing = f"has {name}.mark {name}.mark only"
+    await ask(chat, "@scout sh echo has *.mark $(cd; ls *.mark) only", listing)
 
 
 @pytest.mark.timeout(600)

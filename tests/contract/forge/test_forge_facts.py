@@ -305,7 +305,7 @@ def test_issue_is_read_or_the_missing_scope_is_named(server):
     server.add_issue_comment(number, "ada", "Also here")
     ask(server, "check_issue_access")
     issue = ask(server, "read_issue", number)
-    assert issue[2:] == ("open", "Slow cart", "It takes a minute.", "eve")
+    assert issue[2:] == ("open", "Slow cart", "It takes a minute.", "eve", False)
     assert [(c.author, c.text) for c in ask(server, "list_issue_comments", issue)] == [
         ("ada", "Also here")
     ]
