@@ -20,6 +20,7 @@ from tests.unit.runner.turns.conftest import STUB
 from tests.unit.runner.turns.test_cloning import COMMIT, PLAIN, Shop
 from tests.unit.runner.turns.test_homes import SHELL, message
 from tests.unit.runner.turns.test_isolation import request_hosts
+from tests.unit.runner.turns.test_push_line import NO_PUSH
 
 TOKENS = {"SHOP_TOKEN": "token"}
 
@@ -104,7 +105,7 @@ async def test_an_earlier_clone_is_pushed_with_a_token_from_a_file(runner, turn_
         pushed = await runner.say("sh git push; git log -1 --format='%H %s'")
         assert f"{mock.read_branch(branch.split()[0])} Earlier" in pushed
         search = f"ls $CREDENTIALS_DIRECTORY; grep -rls {mock.token} {tmp_path} /proc/*/environ"
-        assert await runner.say(f"sh {search}") == "shown"
+        assert await runner.say(f"sh {search}") == f"shown\n\n{NO_PUSH}"
 
 
 @pytest.mark.parametrize("variable", sample_cases(["GIT_CONFIG_GLOBAL", ""], every=2))
