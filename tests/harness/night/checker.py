@@ -110,13 +110,20 @@ def _has_timer(earlier: Evidence) -> bool:
     return bool(earlier.select("set")) and not earlier.select("fired")
 
 
+def _has_open_command(earlier: Evidence) -> bool:
+    """Whether a command ran, or the agent had yet to take its result to the model."""
+    requests = earlier.select("asked")
+    since_request = earlier.after(requests[-1].at if requests else 0)
+    return bool(earlier.list_unfinished() or since_request.select("started"))
+
+
 def _needs_person(night: Evidence) -> bool:
     """Whether the manual lets this night's task end unfinished."""
     if night.select("did", "!stop", "!new", "later") or night.select("refused", "incurable"):
         return True
     for kill in night.select("did", *KILLS):
         earlier = night.before(kill.at)
-        has_work = earlier.list_unfinished() or _has_timer(earlier)
+        has_work = _has_open_command(earlier) or _has_timer(earlier)
         if has_work and not _is_waiting(earlier):
             return True
     return False
@@ -166,7 +173,7 @@ CLAIMS: dict[str, Callable[[Evidence], object]] = {
     "rate limit is reached": lambda earlier: earlier.select("refused", "throttle"),
     "model is unavailable": lambda earlier: earlier.select("refused", "outage", "cut"),
     "was interrupted": lambda earlier: earlier.select("did", *KILLS),
-    "because a command was running": Evidence.list_unfinished,
+    "because a command was running": _has_open_command,
     "background work was (running|stopped)": _has_background_work,
     "(did not run|withdrew) your waiting.*-queued": lambda earlier: (
         not earlier.select("started", "queued_push")

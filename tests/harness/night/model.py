@@ -90,9 +90,9 @@ class Request:
     def _read_steps(self):
         steps = json.loads((self.folder / "tasks.json").read_text())
         for task in set(self.tasks) & set(FOLLOW_UPS):
-            steps[task] = [f"{task}_push"]
-            if f"-{task} for review" in self.text:
-                steps[task].insert(0, f"{task}_show")
+            # A kill before the push finds the agent by the clone of the step before it.
+            first = "show" if f"-{task} for review" in self.text else "look"
+            steps[task] = [f"{task}_{first}", f"{task}_push"]
         return steps
 
     def _is_called_off(self):

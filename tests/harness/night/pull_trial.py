@@ -215,6 +215,9 @@ class PullNight(Night):
             self._record(action)
         elif action == REPLY_STOP:
             await self._stop_in_reply()
+        elif action == pull_plans.AGAIN and self._retry_at:  # it pushes before the wait is skipped
+            await self._request(action)
+            await self._watch(lambda seen: seen.search(f"DONE-{action}"))
         else:
             await super()._act(action)
 

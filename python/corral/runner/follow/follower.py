@@ -137,7 +137,7 @@ class Follower:
         poller = self._pollers.get(record.project) if record else None
         if record is None or poller is None or event not in record.issued:
             return Verdict(reply=QUIET_REPLY)
-        if event in record.turns:
+        if event in record.started:
             if not poller.may_fix:
                 return Verdict(reply=texts.NOT_FOLLOWED)
             return Verdict(prompt=turns.continue_turn(record, request))

@@ -173,7 +173,7 @@ def _find_obstacle(record: Followed, view: View, kind: Kind) -> Obstacle | None:
     status = view.status
     if not record.address.is_persons:
         return Obstacle.NO_PERSON
-    if len(record.turns) >= TURNS_MAX:
+    if record.turn_count >= TURNS_MAX:
         return Obstacle.TURN_LIMIT
     if status.may_be_approved:
         return Obstacle.APPROVED

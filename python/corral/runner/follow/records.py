@@ -49,7 +49,8 @@ class Followed(NamedTuple):
     rung: str = ""  # the status at the last notice that needed the person
     event_count: int = 0
     issued: Mapping[str, Sequence[str]] = {}  # the conditions of the latest turns, by event
-    turns: Sequence[str] = ()  # the events whose turns have started since a person's push
+    started: Sequence[str] = ()  # those of these events whose turns have started
+    turn_count: int = 0  # since a person's push
     held_until_ms: int = 0  # the task that works on it waits for its retry
     held_by: str = ""  # that task
     outgoing: Sequence[str] = ()  # `late` frames that may not be in the spool yet

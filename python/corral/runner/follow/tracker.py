@@ -137,7 +137,7 @@ class Tracker:
         for record in self._list_records(project, branch):
             pushed = record._replace(changed_ms=wall_ms())
             if address.is_persons and not is_same_task(address, record.address):
-                pushed = pushed._replace(address=address, is_announced=False, turns=[])
+                pushed = pushed._replace(address=address, is_announced=False, turn_count=0)
                 pushed = pushed._replace(held_until_ms=0, held_by="")  # as after `!new`
             self._store(pushed)
 

@@ -67,7 +67,8 @@ def start_turn(shelf: Shelf, record: Followed, event: str) -> bytes:
     record = record._replace(
         reported=[*returned.reported, *found.conditions],
         issued={**record.issued, event: found.conditions},
-        turns=[*record.turns, event],
+        started=[one for one in record.issued if one in record.started or one == event],
+        turn_count=record.turn_count + 1,
     )
     shelf.save(record)
     crashpoint(STARTED)

@@ -113,8 +113,8 @@ def test_the_past_stays_silent_when_the_forge_compares_late(has_conflict):
 
 def test_only_a_persons_pull_request_gets_turns_and_only_five():
     record = news.observe(RECORD, see("failed"), NOW)
-    assert decide(record._replace(turns=list("1234"))) == "turn failed"
-    assert decide(record._replace(turns=list("12345"))) == f"notice failed {Obstacle.TURN_LIMIT}"
+    assert decide(record._replace(turn_count=4)) == "turn failed"
+    assert decide(record._replace(turn_count=5)) == f"notice failed {Obstacle.TURN_LIMIT}"
     webhook = record._replace(address=ADDRESS._replace(is_persons=False))
     assert decide(webhook) == f"notice failed {Obstacle.NO_PERSON}"
 
@@ -213,10 +213,10 @@ def test_a_job_runs_only_for_what_still_holds_and_allows_a_turn(tmp_path):
         return prompt.decode(), records.records[RECORD.key]
 
     prompt, record = start(see("failed"), see("running", commit="b"))
-    assert (prompt, decide(record), len(record.turns)) == ("", "", 0)
+    assert (prompt, decide(record), record.turn_count) == ("", "", 0)
     prompt, record = start(see("failed", commit="b"), see("failed", APPROVAL, commit="b"))
     assert (prompt, decide(record)) == ("", "notice failed approved approved")
     prompt, record = start(see("failed", CHANGES), see("running", CHANGES, title="EVIL"))
     assert prompt == texts.format_prompt(record, [f"review:{CHANGES.id}"])
     assert "EVIL" not in prompt
-    assert (decide(record), len(record.turns)) == ("", 1)
+    assert (decide(record), record.turn_count) == ("", 1)
