@@ -113,8 +113,9 @@ def _has_timer(earlier: Evidence) -> bool:
 def _has_open_command(earlier: Evidence) -> bool:
     """Whether a command ran, or the agent had yet to take its result to the model."""
     requests = earlier.select("asked")
-    since_request = earlier.after(requests[-1].at if requests else 0)
-    return bool(earlier.list_unfinished() or since_request.select("started"))
+    ends = earlier.after(requests[-1].at if requests else 0).select("finished")
+    is_unheard = any(end.subject not in BACKGROUND for end in ends)
+    return is_unheard or bool(earlier.list_unfinished())
 
 
 def _needs_person(night: Evidence) -> bool:

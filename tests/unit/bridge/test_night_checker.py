@@ -67,11 +67,7 @@ def test_a_good_night_breaks_no_rule(story):
         (5, "queued was never answered", f"did queued; {END}; asked queued_push"),
         (5, "after the tests", f"{LATE}; heard main_tests; asked main_report"),
         (6, "untrue", f"{END}; did restart; posted main Its background work was stopped"),
-        (
-            6,
-            "untrue",
-            f"{PUSH}; asked main; did restart; posted main because a command was running",
-        ),
+        (6, "untrue", f"{PUSH}; asked main; posted main because a command was running"),
         (6, "called finished", f"started main_a; posted main Finished: ran `step main_a`.; {END}"),
         (6, "posted twice", f"{STOP}; posted main Canceled by you."),
         (6, "neither kept", f"{WAIT}; did !new"),
