@@ -96,11 +96,28 @@ def install(argv: Sequence[str]) -> int:
         _enable_unit(text)
         _warn_of_garbage_collection(configuration, variables)
         _note(f"installed {unit_file.find_path()}")
-        return _restart_unit(state, configuration, now=given.now)
+        status = _restart_unit(state, configuration, now=given.now)
+        if status == 0:
+            _suggest_rehearsals(configuration)
+        return status
     finally:
         sys.stdout.flush()  # so that these lines are the last in a pipe too
         for line in configuration.describe_removed("service", "install", deleted=deleted):
             _note(line)
+
+
+def _suggest_rehearsals(configuration: Configuration) -> None:
+    """Only a project with clones, of an agent with a sandbox, can be rehearsed."""
+    program = f"{hints.program()} sandbox --dir {shlex.quote(str(configuration.directory))}"
+    commands = [
+        f"  {program} --agent {name} --project {shlex.quote(project)} -- make test"
+        for name, agent in configuration.description.agents.items()
+        for project, settings in agent.runner.get("projects", {}).items()
+        if agent.sandbox and settings.get("checkout") != "shared"
+    ]
+    if commands:
+        print("To find what the sandbox lacks, rehearse with your project's test command:")
+        print(escape_lines("\n".join(commands)))
 
 
 def _enable_unit(text: str) -> None:

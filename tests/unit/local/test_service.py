@@ -6,6 +6,7 @@
 import json
 import os
 import shlex
+import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
@@ -348,6 +349,22 @@ def test_a_sandbox_is_saved_and_hides_the_accounts_password(served):
     assert "stay behind" not in run("service install", 1).output
     assert "sandbox = true" in run("up --check").stdout
     assert Path("password").absolute() in read_plan(served, None).hidden
+
+
+@pytest.mark.suite("full")  # it needs bubblewrap
+def test_an_install_suggests_a_rehearsal_for_each_project_with_sandboxed_clones(served, tmp_path):
+    for name in ("shop", "wiki"):
+        subprocess.run(["git", "init", "-q", tmp_path / name], check=True)
+    projects = "--project shop=../shop --shared-project wiki=../wiki"
+    with running(served):
+        assert "rehearse" not in run(f"service install {projects} --acp -- cat").output
+        printed = run("service install --sandbox").output
+        assert "rehearse" not in run("service restart").output
+    command = f"corral sandbox --dir {served} --agent scout --project shop -- make test"
+    assert printed.endswith(f"{command}\n")
+    assert "--project wiki" not in printed
+    Path("../systemctl.state").write_text(STOPPED)
+    assert "rehearse" not in run("service install", 1).output
 
 
 @pytest.mark.parametrize("save", ["", "--save"])
