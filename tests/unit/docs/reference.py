@@ -291,12 +291,13 @@ def render_faults() -> str:
     def quote(codes):
         return ", ".join(f"`{code}`" for code in sorted(codes))
 
-    rows = []
+    groups = {}
     for kind, codes in fault_kinds.CODES.items():
         alert = "If it lasts." if kind.must_last else "At once."
         if kind.reason:
-            alert = f"No. {kind.reason}"
-        rows.append([quote(codes.split()), alert, quote(kind.instead)])
+            alert = "No."
+        groups.setdefault((alert, quote(kind.instead)), []).extend(codes.split())
+    rows = [[quote(codes), alert, instead] for (alert, instead), codes in groups.items()]
     return table(["codes", "alert", "reported instead"], rows)
 
 
