@@ -36,7 +36,6 @@ from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-GUIDE = (ROOT / "docs/how-to/connect-agent.md").read_text()
 RECIPES = (ROOT / "docs/reference/agents.md").read_text()
 PRESETS = presets.load()
 CODEX_PROVIDER = {"name": "proxy", "base_url": f"{MODEL_URL}/v1", "env_key": "OPENAI_API_KEY"}
@@ -389,7 +388,7 @@ async def test_the_documented_exec_recipes_keep_channels_apart(lab, program):
 
 
 @pytest.mark.suite("quick")
-async def test_the_guide_and_the_presets_name_the_tested_versions():
+async def test_the_presets_and_the_manual_name_each_tested_version_once():
     assert {f"{one.npm}@{one.version}" for one in PRESETS.values()} <= set(PACKAGES.values())
-    terminals = (ROOT / "docs/reference/tamq-terminals.md").read_text()
-    assert all(package in GUIDE + terminals for package in PACKAGES.values())
+    manual = "".join(page.read_text() for page in ROOT.glob("docs/**/*.md"))
+    assert [package for package in PACKAGES.values() if manual.count(package) != 1] == []
