@@ -50,6 +50,12 @@ async def has_retry(first_job: str, ghost: str, connection: Connection) -> bool:
     return bool(await connection.fetchval(SQL["has_retry"], first_job, ghost))
 
 
+async def release_pulls(failed_id: str, first_job: str, ghost: str, connection: Connection) -> None:
+    """Tell the runner that a failure gets no retry, unless its task has another one."""
+    if not await has_retry(first_job, ghost, connection):
+        await connection.execute(SQL["release_pulls"], failed_id)
+
+
 async def store(failed_id: str, due_at: datetime, connection: Connection) -> None:
     """Call this in the transaction that ends the failed job."""
     request = await connection.fetchrow(_REQUESTS, [failed_id])

@@ -193,7 +193,7 @@ SELECT $2, 'schedule', coalesce(moved_to, room_id), ghost, sender,
 ON CONFLICT DO NOTHING;
 
 -- name: release_pulls
--- The runner holds a pull request's events back until the retry $1 starts, so tell it of the end.
+-- The runner holds a pull request's events back for a retry. Tell it that the job $1 ends its task.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, first_job)
 SELECT 'dropped-' || job_id, 'retry_dropped', coalesce(moved_to, room_id), ghost, sender, bridge_first_job(d)
   FROM bridge_delegations AS d

@@ -50,12 +50,13 @@ SELECT notice_id || '-silent', kind, room_id, ghost, sender, thread_root, $2
 ON CONFLICT DO NOTHING;
 
 -- name: owners
--- Who may have such work, with which agent and where.
-SELECT sender, coalesce(moved_to, room_id) AS room_id, ghost, max(seq) AS seq
-  FROM bridge_delegations
- WHERE context_id IS NOT NULL AND starts_with(sender, '@')
-   AND created_at > statement_timestamp() - interval '8 days'
- GROUP BY 1, 2, 3;
+-- Who may have such work or a followed pull request, with which agent and where.
+SELECT sender, room_id, ghost, max(seq) AS seq FROM (
+    SELECT sender, coalesce(moved_to, room_id) AS room_id, ghost, seq FROM bridge_delegations
+     WHERE context_id IS NOT NULL AND created_at > statement_timestamp() - interval '8 days'
+    UNION ALL
+    SELECT owner, room_id, ghost, task_seq FROM bridge_pulls
+) AS known WHERE starts_with(sender, '@') GROUP BY 1, 2, 3;
 
 -- name: count_turns
 -- The $3 turns that agent $1 has started by itself are runs of their owner $2.

@@ -87,6 +87,10 @@ UPDATE bridge_pulls SET stopped_at = greatest(stopped_at, $5)
         OR $3 = '' AND context_id = $2 AND owner = $4
            AND NOT EXISTS (SELECT FROM bridge_delegations WHERE job_id = task AND created_at >= $5));
 
+-- name: contexts
+-- The conversations in room $2 whose pull requests agent $1 follows for the owner $3.
+SELECT context_id FROM bridge_pulls WHERE ghost = $1 AND room_id = $2 AND owner = $3;
+
 -- name: move
 -- Ghost $2 has followed the upgrade of room $1 to room $3.
 UPDATE bridge_pulls SET room_id = $3, thread_root = NULL WHERE room_id = $1 AND ghost = $2;

@@ -10,7 +10,7 @@ from corral.bridge import ports
 from corral.bridge.chat import retry_policy
 from corral.bridge.chat.retry_policy import Event, GiveUp
 from corral.bridge.connection import Connection
-from corral.bridge.domain import Origin
+from corral.bridge.domain import Origin, Reason
 from corral.bridge.ledger import automatic_retries, dependents
 from corral.bridge.worker.context import JobRun
 from corral.core.chat.grammar import Kind
@@ -117,6 +117,8 @@ async def finish_job(run: JobRun) -> None:
     async def write_sequel(connection: Connection) -> None:
         if job.continue_at:
             await automatic_retries.store(job.job_id, job.continue_at, connection)
+        elif job.reason in (Reason.RUN_FAILED, Reason.TASK_INTERRUPTED):
+            await automatic_retries.release_pulls(job.job_id, job.first_job, job.ghost, connection)
         if job.holds_queue:
             await dependents.settle_messages(connection, job.job_id)
 

@@ -51,6 +51,7 @@ class Query(NamedTuple):
     action: Action
     everyone: bool = False
     before_ms: int = 0
+    has_lost_access: bool = False  # its sender has, so their pull requests are no longer followed
 
     def encode(self) -> str:
         return _COMMAND + json.dumps(self._asdict())
@@ -74,7 +75,12 @@ def decode_query(prompt: bytes) -> Query | None:
     try:
         fields = json.loads(prompt[len(_COMMAND) :])
         before_ms = read_number(fields["before_ms"], RESET_MAX_MS)
-        return Query(Action(fields["action"]), fields["everyone"] is True, before_ms)
+        return Query(
+            action=Action(fields["action"]),
+            everyone=fields["everyone"] is True,
+            before_ms=before_ms,
+            has_lost_access=fields.get("has_lost_access") is True,
+        )
     except (ValueError, LookupError, TypeError, RecursionError):
         return None
 

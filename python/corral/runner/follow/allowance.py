@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 from collections import defaultdict
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
@@ -26,9 +27,12 @@ class Allowances:
         self._unwritten: dict[Path, tuple[float, int]] = {}
         self._locks: dict[Path, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    def find_lock(self, route: ForgeRoute) -> asyncio.Lock:
-        """Hold it from `read` to `spend`, so that two projects do not spend the same requests."""
-        return self._locks[self._locate(route)]
+    @contextlib.asynccontextmanager
+    async def reserve(self, route: ForgeRoute, needed: int) -> AsyncIterator[None]:
+        """Wait until that many requests may be made. Nobody else spends any during the block."""
+        async with self._locks[self._locate(route)]:
+            await asyncio.sleep(self.find_delay_s(route, needed))
+            yield
 
     def read(self, route: ForgeRoute) -> float:
         """Return the number of requests that may be made now, which is negative after a debt."""

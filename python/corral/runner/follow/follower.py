@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -186,6 +187,13 @@ class Follower:
             if record.held_until_ms and record.held_by == task:
                 self._save(record._replace(held_until_ms=0, held_by=""))
                 self._poke(record.project)
+
+    def end_following(self, sender: bytes, channels: Sequence[bytes]) -> None:
+        """The sender has lost access to these chats."""
+        for record in list(self._shelf.records.values()):
+            address = record.address
+            if os.fsencode(address.sender) == sender and os.fsencode(address.channel) in channels:
+                self._save(record._replace(has_lost_access=True))
 
     async def list_pulls(self, home: str, room: str) -> list[Entry]:
         """Return those of a chat's home. A group keeps its own through a room upgrade."""

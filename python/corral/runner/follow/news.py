@@ -134,10 +134,12 @@ def list_unreported(record: Followed) -> dict[str, int]:
 
 
 def find_news(record: Followed, now_ms: int, *, may_fix: bool) -> News | None:
-    """The reviews that wait share their turn or notice with all that is due meanwhile."""
+    """What is due waits for the reviews and the checks that came with it, to share their news."""
     due_ms = list_unreported(record)
     reviews = [condition for condition in due_ms if find_kind(condition) is Kind.REVIEW]
     if reviews and min(due_ms[review] for review in reviews) > now_ms:
+        return None
+    if any(now_ms < due_ms[one] <= now_ms + SETTLE_MS for one in due_ms if one not in reviews):
         return None
     due = [one for one in due_ms if due_ms[one] <= now_ms or one in reviews]
     return judge_conditions(record, due, may_fix=may_fix) if due else None

@@ -16,7 +16,7 @@ class Subject(NamedTuple):
 
 
 class Order(NamedTuple):
-    """One poll of a repository. Its subjects begin with the one that was read longest ago."""
+    """One poll of a repository. Its subjects begin with the one that is most overdue."""
 
     route: ForgeRoute
     subjects: Sequence[Subject]

@@ -16,7 +16,7 @@ from corral.runner.follow.views import Depth, View, add_reviews
 from corral.runner.forge import readings
 from corral.runner.forge.api.base import Forge
 from corral.runner.forge.api.client import ForgeError
-from corral.runner.forge.api.forges import open_forge
+from corral.runner.forge.api.forges import SHAPE_ERRORS, open_forge
 from corral.runner.forge.facts import Pull
 from corral.runner.forge.routes import hide_token
 from corral.runner.forge.status import Facts, Status, make_status
@@ -129,8 +129,10 @@ class _Poll:
             self._views[subject.number] = await self._read_view(subject)
         except ForgeError as error:
             is_too_long = error.status == HTTPStatus.OK
-            if not is_too_long and error.status != HTTPStatus.INTERNAL_SERVER_ERROR:
+            if not is_too_long and error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
                 raise
+        except SHAPE_ERRORS:
+            pass
 
     async def _read_view(self, subject: Subject) -> View | None:
         pull = await self._forge.read_pull(subject.number)

@@ -32,6 +32,7 @@ SOON_S = 5.0  # after a push or a turn
 RECENT_MS: Final = 120_000  # after a change, further checks may still appear
 UNSURE_MS: Final = 10 * 60_000  # for a first check to appear, or a comparison to end
 RUNNING_MAX_MS: Final = 6 * 3_600_000
+RERUN_LEAD_MS: Final = 3_600_000
 RATE_LIMIT_MAX_S: Final = 3600.0
 CHILD_TIMEOUT_S: Final = 90.0
 READING_REQUESTS: Final = 5  # roughly, for a pull request and its checks
@@ -71,6 +72,11 @@ class Poller:
         """Its token can change."""
         return self._means.plan.forges[self.project]
 
+    @property
+    def _least_requests(self) -> int:
+        """What a useful poll costs."""
+        return self._list_requests + READING_REQUESTS
+
     def list_records(self) -> list[Followed]:
         now_ms = wall_ms()
         place = (self.project, self.route["repository"])
@@ -108,7 +114,7 @@ class Poller:
                         await self._poked.wait()
                 continue
             self._due_s = math.inf
-            async with self._means.allowances.find_lock(self.route):
+            async with self._means.allowances.reserve(self.route, self._least_requests):
                 interval_s = await self._poll()
             self._due_s = min(self._due_s, mono_s() + interval_s)
 
@@ -116,7 +122,7 @@ class Poller:
         """Read all of one pull request now. Return None if that fails, or if it does not exist."""
         if mono_s() < self._limited_until_s:
             return None
-        async with self._means.allowances.find_lock(self.route):
+        async with self._means.allowances.reserve(self.route, 0):
             record = self._shelf.records.get(record.key, record)  # a poll may have come first
             subject = Subject(record.number, record.view, Depth.ALL)
             outcome = await self._ask(Order(self.route, [subject], 1, may_fix=self.may_fix))
@@ -127,13 +133,12 @@ class Poller:
         if not self.list_records():
             self._due_s = math.inf  # until a poke
             return math.inf
-        needed = self._list_requests + READING_REQUESTS
-        allowed_in_s = self._means.allowances.find_delay_s(self.route, needed)
+        allowed_in_s = self._means.allowances.find_delay_s(self.route, self._least_requests)
         return max(max(self._due_s, self._limited_until_s) - mono_s(), allowed_in_s)
 
     async def _poll(self) -> float:
         """Return the time until the next poll."""
-        records = sorted(self.list_records(), key=lambda record: record.read_ms)
+        records = sorted(self.list_records(), key=_rank_record)
         if not self.route["token"]:  # the runner's own check reports that
             return QUIET_INTERVAL_S
         depths = [await self._choose_depth(record) for record in records]
@@ -238,7 +243,16 @@ def _is_subject(record: Followed, view: View) -> bool:
         return False
     if pull.state == "open":
         return pull.branch == record.branch
-    return not record.skips_past
+    return bool(record.address.channel) and not record.skips_past
+
+
+def _rank_record(record: Followed) -> int:
+    """Return its place in a poll. No list shows a rerun, so likely ones are looked for sooner."""
+    checks = record.view.status.checks if record.view else None
+    may_be_rerun = checks in (Checks.FAILED, Checks.CANCELLED, Checks.WAITING)
+    if may_be_rerun and not _find_depth(record):
+        return record.read_ms - RERUN_LEAD_MS
+    return record.read_ms
 
 
 def _find_depth(record: Followed) -> Depth:

@@ -7,6 +7,7 @@ from corral.core.ids import hex_id
 from corral.runner.follow.views import View, parse_time_ms, parse_view
 
 QUIET_MAX_MS: Final = 14 * 86_400_000
+KEPT_MS: Final = 90 * 86_400_000  # without a change
 LAG_MS: Final = 10_000
 
 
@@ -43,6 +44,7 @@ class Followed(NamedTuple):
     comparing_ms: int = 0  # since when the forge has not known whether it conflicts
     is_announced: bool = False  # the producer has been told of this address
     skips_past: bool = False  # what holds at its next reading causes no event
+    has_lost_access: bool = False  # the sender of its address has
     since_ms: Mapping[str, int] = {}  # when each condition was first seen
     reported: Sequence[str] = ()  # the conditions that hold, and are in a turn or notice
     shown: Sequence[str] = ()  # the comments that a turn has printed before its reply
@@ -73,9 +75,14 @@ class Followed(NamedTuple):
             changed_ms = min(changed_ms, parse_time_ms(pull.updated))
         return self.is_read and self.read_ms - changed_ms >= LAG_MS
 
+    @property
+    def is_quiet(self) -> bool:
+        """Whether a reading has shown 14 days without a change. Downtime shows nothing."""
+        return self.read_ms - self.changed_ms > QUIET_MAX_MS
+
     def is_dormant(self, now_ms: int) -> bool:
         """Whether it is no longer followed. A push through Corral revives it."""
-        return now_ms - self.changed_ms > QUIET_MAX_MS
+        return self.has_lost_access or self.is_quiet or now_ms - self.changed_ms > KEPT_MS
 
     def to_json(self) -> dict[str, Any]:
         return self._asdict() | {"address": self.address._asdict()}

@@ -17,7 +17,7 @@ from corral.core.ids import hex_id
 from corral.core.wire.pulls import EventKind, PullEvent
 from corral.runner.follow import news, texts
 from corral.runner.follow.news import Kind, News
-from corral.runner.follow.records import Followed, parse_followed
+from corral.runner.follow.records import KEPT_MS, Followed, parse_followed
 from corral.runner.protocol import messages
 from corral.runner.protocol.messages import Late, RunOutcome, RunResult
 from corral.runner.replies.quiet import QUIET_REPLY
@@ -26,7 +26,6 @@ from corral.runner.storage.spool import Spool
 
 RECORDED: Final = register("follow.event.recorded", "a record has its event, and the spool not")
 SPOOLED: Final = register("follow.event.spooled", "the spool has an event, and its record too")
-KEPT_MS: Final = 90 * 86_400_000  # without a change
 ISSUED_MAX: Final = 32
 ENDED: Final = f"{Kind.ENDED}:"
 
@@ -44,9 +43,10 @@ class Shelf:
             self._load(path)
 
     def save(self, record: Followed) -> Followed:
-        """The time of a reading alone is not worth a write, once a change has settled."""
+        """A reading's time alone is worth a write only if it settles a change or ends following."""
         known = self.records.get(record.key)
-        if not (known and known.is_settled and known._replace(read_ms=record.read_ms) == record):
+        is_same = known and known.is_settled and known._replace(read_ms=record.read_ms) == record
+        if not is_same or record.is_quiet:
             write_durably(self._locate(record), json.dumps(record.to_json()).encode())
         self.records[record.key] = record
         return record

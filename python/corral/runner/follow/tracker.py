@@ -139,6 +139,7 @@ class Tracker:
             if address.is_persons and not is_same_task(address, record.address):
                 pushed = pushed._replace(address=address, is_announced=False, turn_count=0)
                 pushed = pushed._replace(held_until_ms=0, held_by="")  # as after `!new`
+                pushed = pushed._replace(has_lost_access=False)
             self._store(pushed)
 
     def _adopt_orphans(self, address: Address) -> None:

@@ -84,8 +84,12 @@ def _replaces(review: Comment, earlier: Comment) -> bool:
 
 
 def _list_open_parts(review: Comment, comments: Sequence[Comment]) -> list[str]:
-    """Return nothing for a review that only comments, and has no comment left."""
-    inline = [one.id for one in comments if one.review == review.id and not one.is_resolved]
+    """Return nothing for a review that only comments, and has no comment left.
+
+    On Gitea, anybody's reply joins the review that it answers.
+    """
+    own = [one for one in comments if one.review == review.id and one.author == review.author]
+    inline = [one.id for one in own if not one.is_resolved]
     if review.verdict is Verdict.COMMENTED and not review.text.strip():
         return inline
     return [review.id, *inline]

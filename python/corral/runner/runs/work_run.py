@@ -34,6 +34,8 @@ class WorkRun(TaskRun):
         if self._pool.follower and self._request.origin.task:  # it is stopped, or gets no retry
             self._pool.follower.release_holds(self._request.origin.task)
         names = [name.encode() for name in self._request.origin.conversations]
+        if self._pool.follower and self._query.has_lost_access:
+            self._pool.follower.end_following(self._request.sender or b"", names)
         reports = [
             self._handle(conversation, names.index(conversation.channel_name))
             for conversation in self._pool.list_open()

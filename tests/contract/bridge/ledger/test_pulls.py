@@ -43,6 +43,7 @@ class Runner:
         self.report = []
         self.work = []
         self.tasks_named = []  # by queries
+        self.queries = []
         self._cursors = itertools.count(1)
         script_failures(chat.agent)
         self._send = chat.agent.send
@@ -58,7 +59,7 @@ class Runner:
 
     async def _receive(self, sent):
         if sent.chat and sent.chat.steer:
-            self.query = sent
+            self.queries.append(sent)
             if sent.chat.task:
                 self.tasks_named.append(sent.chat.task)
             text = work.encode_report(self.work)
@@ -280,6 +281,27 @@ async def test_the_runner_learns_that_a_waiting_retry_is_dropped(chat, runner):
     assert runner.tasks_named == [runner.job["job_id"]]
 
 
+async def test_the_runner_learns_that_a_failure_gets_no_retry(chat, runner):
+    await chat.start()
+    await runner.request()
+    await runner.emit("opened", EventKind.PUSHED)
+    await runner.request("fail old")
+    await chat.wait_for_row("SELECT count(*) = count(done_at) FROM bridge_room_notices")
+    assert runner.tasks_named == [runner.job["job_id"]]
+
+
+async def test_the_runner_learns_of_lost_access_even_in_a_chat_without_jobs(chat, runner):
+    await chat.start()
+    await runner.request()
+    await runner.settle("opened", EventKind.PUSHED)
+    await chat.ledger.execute(PURGE)
+    await chat.start(allowed_senders=[BOB])
+    await chat.wait_for_row("SELECT done_at FROM bridge_room_notices WHERE kind = 'access_lost'")
+    (sent,) = runner.queries
+    assert work.decode_query(sent.text.encode()).has_lost_access
+    assert (sent.user, sent.chat.conversations) == (ALICE, (runner.job["context_id"],))
+
+
 @quick
 async def test_a_turn_beyond_the_budget_is_a_notice_in_the_thread(chat, runner):
     await chat.start(unprompted_budget={"runs": 1})
@@ -371,7 +393,7 @@ async def test_the_overview_answers_at_once_and_keeps_forge_text_plain(chat, run
     assert "has not responded" in (await ask())["body"]
     runner.report = [None]
     assert (await ask())["body"] == pull_texts.NO_PULLS
-    assert runner.query.chat.people == (digest_user(ALICE),)
+    assert runner.queries[-1].chat.people == (digest_user(ALICE),)
     assert "!pulls" in (await ask("!help"))["body"]
 
     await runner.request()

@@ -103,6 +103,20 @@ def test_events_wait_for_what_may_still_come():
     assert not decide(news.observe(RECORD, see("passed"), NOW), 0)
 
 
+def test_an_approval_shares_its_notice_with_checks_that_are_settling():
+    record = news.observe(RECORD, see("passed", APPROVAL), NOW)
+    assert [decide(record, 0), decide(record, news.SETTLE_MS)] == ["", "notice approved passed"]
+    assert decide(news.observe(RECORD, see("failed running", APPROVAL), NOW), 0)
+
+
+def test_a_visitors_reply_inside_a_writers_review_causes_nothing():
+    """Gitea makes a reply part of the review that it answers."""
+    empty = review("lead", "commented", "")
+    reply = INLINE._replace(id="reply", author="visitor")
+    shown = RECORD._replace(shown=[INLINE.id])
+    assert not decide(news.observe(shown, see("", empty, INLINE, reply), NOW))
+
+
 @pytest.mark.parametrize("has_conflict", [False, True])
 def test_the_past_stays_silent_when_the_forge_compares_late(has_conflict):
     record = news.observe(RECORD._replace(skips_past=True), see("passed", has_conflict=None), NOW)

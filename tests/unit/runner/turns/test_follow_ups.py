@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from corral.core.wire import pulls
+from corral.core.wire import pulls, work
 from corral.core.wire.steering import STEER_ID
 from corral.local.servers.wait import until_async
 from corral.runner.follow import allowance, news, poller
@@ -81,6 +81,11 @@ class Chat:
         planned.unlink(missing_ok=True)
         return reply
 
+    async def lose_access(self, person, conversation):
+        query = work.Query(work.Action.STOP, has_lost_access=True).encode()
+        fields = message(person, session="query", conversations=(conversation,))
+        await self.runner.say(query, approval=STEER_ID, **fields)
+
     async def list_pulls(self, *people, **fields):
         fields = message(*people, session="query", **fields)
         return pulls.decode_report(await self.runner.say(pulls.QUERY, approval=STEER_ID, **fields))
@@ -135,7 +140,14 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
     assert not (await chat.list_pulls("bob")).entries
     assert not (await chat.list_pulls("ada", "bob", room="team")).entries
 
-    await chat.say("hello", task="second")
+    await chat.lose_access("bob", "general")
+    await chat.lose_access("ada", "another")
+    assert (await chat.list_pulls("ada")).entries
+    await chat.lose_access("ada", "general")
+    assert not (await chat.list_pulls("ada")).entries
+
+    await chat.say(f"sh git pull -q --no-rebase; {WORK}", task="second")
+    await chat.hear("pushed")
     mock.git("update-ref", "refs/heads/main", branch)
     mock.end_pull(1, "merged", "lead")
     assert "It was merged." in (await chat.hear("ended"))[1]

@@ -80,7 +80,18 @@ class WorkNotices:
             found = [one for one in found if one.key == row["context_key"]]
         if row["kind"] == NoticeKind.END_LOOPS:
             found = [one for one in found if not one.is_isolated]
+        if row["kind"] == NoticeKind.ACCESS_LOST:
+            found = await self._add_pull_conversations(row, found)
         return [one for one in found if one.ghost in self.names]
+
+    async def _add_pull_conversations(
+        self, row: Row, recent: list[Conversation]
+    ) -> list[Conversation]:
+        """A pull request is followed for longer than its conversation can have background work."""
+        owner = (row["ghost"], row["room_id"], row["sender"])
+        pulls = await self.queries.ledger.fetch(pull_stops.SQL["contexts"], *owner)
+        older = {pull["context_id"] for pull in pulls} - {one.context_id for one in recent}
+        return recent + [Conversation(row["ghost"], one, row["room_id"]) for one in sorted(older)]
 
     async def compose(
         self, row: Row, conversations: list[Conversation], usual: str | None
@@ -176,7 +187,12 @@ class WorkNotices:
     async def _send_stop(
         self, row: Row, action: Action, conversations: list[Conversation], *, everyone: bool
     ) -> Report:
-        query = Query(action, everyone, before_ms=round(row["created_at"].timestamp() * 1000))
+        query = Query(
+            action=action,
+            everyone=everyone,
+            before_ms=round(row["created_at"].timestamp() * 1000),
+            has_lost_access=row["kind"] == NoticeKind.ACCESS_LOST,
+        )
         task = row["first_job"] or ""
         report = await self.queries.ask(row["notice_id"], query, conversations, row["sender"], task)
         if report.work:

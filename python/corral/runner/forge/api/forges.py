@@ -15,6 +15,7 @@ from corral.runner.forge.api.gitlab import GitLab
 from corral.runner.forge.routes import ForgeRoute
 
 REQUEST_TIMEOUT_S: Final = 60.0
+SHAPE_ERRORS: Final = (LookupError, TypeError, AttributeError, ValueError)
 FORGES: Final[dict[str, type[Forge]]] = {"github": GitHub, "gitlab": GitLab, "gitea": Gitea}
 
 
@@ -24,6 +25,6 @@ async def open_forge(route: ForgeRoute) -> AsyncIterator[Forge]:
     async with open_session(aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)) as http:
         try:
             yield FORGES[route["kind"]](http, route)
-        except (LookupError, TypeError, AttributeError, ValueError) as error:
+        except SHAPE_ERRORS as error:
             message = f"{route['url']} does not respond like {route['kind']}"
             raise ForgeError(message, hint="check the project's forge and forge_url") from error
