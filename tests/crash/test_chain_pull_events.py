@@ -6,12 +6,14 @@ not know the pull request, so it has nothing to report in each turn.
 
 import itertools
 import uuid
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import pytest_asyncio
 
 from corral.bridge import crashpoints
 from corral.bridge.chat import pull_texts
+from corral.bridge.ledger import automatic_retries
 from corral.bridge.ledger.database import connection
 from corral.core.wire import chats
 from corral.core.wire.pulls import EventKind, PullEvent
@@ -21,6 +23,7 @@ from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.gateway import GATEWAY, SOURCE
 from tests.crash.test_chain_acp import room
+from tests.crash.test_chain_continuations import make_due
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.chain.stack import AGENT, PATIENCE_S, ChainStack
 
@@ -72,6 +75,14 @@ class Runner:
         entry[FACTS_FIELD] = StatusFacts(pull_event=event).encode()
         await self.redis.xadd(self.outbox, entry)
 
+    async def fail_turn(self, event):
+        """Store what a usage limit would have left of that turn."""
+        fail = """UPDATE bridge_delegations SET reason = 'run_failed', retryable = true
+                   WHERE pull_event = $1 RETURNING job_id"""
+        async with connection(self.chain.ledger) as ledger:
+            due_at = datetime.now(UTC) + timedelta(hours=1)
+            await automatic_retries.store(await ledger.fetchval(fail, event), due_at, ledger)
+
     async def list_turns(self):
         """Wait until the room's jobs have ended, and return the events that became turns."""
 
@@ -120,6 +131,12 @@ async def test_each_event_is_one_turn_or_notice_and_a_stop_is_final(chain, room,
         await runner.emit(turns[-1], EventKind.TURN)
         await room.sees(f"News calm{number}.")
         assert await runner.list_turns() == turns
+
+    await runner.fail_turn(turns[-1])
+    await kill_at(BRIDGE, crashpoints.PULL_DEFERRED, runner.emit("behind", EventKind.TURN))
+    await make_due(chain)
+    turns += [turns[-1], "behind"]
+    assert await runner.list_turns() == turns
 
     stop = room.person.say(room.id, "!stop", reply_to=first["event_id"])
     await kill_at(BRIDGE, crashpoints.INTAKE, stop)

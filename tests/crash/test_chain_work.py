@@ -38,6 +38,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 RUNNING = sdk_message(subtype="session_state_changed", state="running")
 IDLE = sdk_message(subtype="session_state_changed", state="idle")
 NOTHING = "You have no open request to cancel here."
+IS_LAST_TASK_STOPPED = """SELECT job_id IN (SELECT task FROM bridge_stopped_tasks)
+                            FROM bridge_delegations ORDER BY seq DESC LIMIT 1"""
 
 
 class Chat(Room):
@@ -145,8 +147,12 @@ async def test_a_stop_that_was_written_before_the_reply_spares_the_work(chain, c
 @pytest.mark.suite("ci")
 async def test_a_stop_is_reported_once_after_a_kill_of_the_bridge(chain, chat):
     pid = await chat.serve("serve")
-    await chain.arm(BRIDGE, f"{crashpoints.WORK_STOPPED}:1")
+    await chain.arm(BRIDGE, f"{crashpoints.PULL_STOPPED}:1")
     await chat.ask("!stop")
+    await chain.killed(BRIDGE)
+    assert is_alive(pid)
+    assert await query(chain, IS_LAST_TASK_STOPPED)  # so its pull requests get no turn
+    await chain.start(BRIDGE, f"{crashpoints.WORK_STOPPED}:1")
     await chain.killed(BRIDGE)
     assert not is_alive(pid)
     await chain.start(BRIDGE)

@@ -245,6 +245,7 @@ def test_reviews_have_verdicts_and_threads(server):
     assert review.author == "ada"
     assert review.verdict
     server.resolve_threads(pull.number)
+    server.add_comment(pull.number, "ada", "A new remark on that line", "cart.py")
     assert [c.text for c in ask(server, "list_comments", pull) if c.is_resolved] == ["Rename this"]
 
 

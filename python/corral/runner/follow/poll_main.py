@@ -129,7 +129,8 @@ class _Poll:
             self._views[subject.number] = await self._read_view(subject)
         except ForgeError as error:
             is_too_long = error.status == HTTPStatus.OK
-            if not is_too_long and error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            has_failed = error.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not error.wait_s
+            if not (is_too_long or has_failed):
                 raise
         except SHAPE_ERRORS:
             pass

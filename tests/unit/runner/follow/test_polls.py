@@ -71,6 +71,10 @@ async def test_a_poll_reads_what_has_changed_and_keeps_to_its_allowance(
             forge.intercept = lambda request, fault=fault: fault if request.path in broken else None
             assert list((await poll(spare=100)).views) == [2, 4]
 
+        busy = Response(503, {}, {"Retry-After": "300"})
+        forge.intercept = lambda request: busy if request.path in broken else None
+        assert (await poll(spare=100)).wait_s == 300
+
         forge.intercept = lambda _: Response(429, {}, {"Retry-After": "900"})
         limited = await poll()
         assert (limited.wait_s, limited.refusal, limited.requests) == (900, "", 1)

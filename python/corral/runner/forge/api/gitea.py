@@ -290,9 +290,10 @@ def _relate_job(check: Check, checks: list[Check], *, is_fork: bool) -> Check:
 
 
 def _parse_inline(item: Any, review: str) -> Comment:
-    """Gitea's threads are the comments on one line. It does not say which are outdated."""
+    """A thread is one review's comments on one line. Gitea does not say which are outdated."""
     place = format_place(item["path"], item["position"] or item["original_position"])
     side = "new" if item["position"] else "old"
+    thread = f"{review}:{side}:{place}"
     return parse_comment(item, "inline")._replace(
-        place=place, review=review, thread=f"{side}:{place}", is_resolved=bool(item["resolver"])
+        place=place, review=review, thread=thread, is_resolved=bool(item["resolver"])
     )
