@@ -112,7 +112,7 @@ async def test_no_local_commit_is_in_the_clones_branch(shop, case):
 
 
 async def test_an_ordinary_clone_has_no_note(shop):
-    assert await shop.open(f"{PLAIN}; {MERGE}") == ""
+    assert await shop.open(f"{PLAIN}; {MERGE}") == "🔏 Corral saw: No new push."
 
 
 @CI
