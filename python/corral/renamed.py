@@ -361,22 +361,27 @@ MOVED_PACKAGES = {
 }
 
 
-def _read_names() -> dict[str, dict[str, str]]:
-    """Return the current name for each released one, by module."""
-    names: dict[str, dict[str, str]] = {}
+def _read_rows() -> dict[str, str]:
+    """Return each module's pairs as one text, which takes a fraction of a dictionary's memory."""
+    rows: dict[str, str] = {}
     with open(f"{__file__.rpartition('.')[0]}.txt", encoding="ascii") as table:  # noqa: PTH123  pathlib is slow to import
         for row in table:
             if not row[0].isalpha():  # a comment or an empty line
                 continue
-            module, *pairs = row.split()
-            renames = names.setdefault(module, {})
-            for pair in pairs:
-                old, _, new = pair.partition("=")
-                renames[old] = new
-    return names
+            module, _, pairs = row.partition(" ")
+            rows[module] = f"{rows.get(module, '')} {pairs}"
+    return rows
 
 
-_NAMES = _read_names()
+_ROWS = _read_rows()
+
+
+def _list_renames(module: str) -> dict[str, str]:
+    renames = {}
+    for pair in _ROWS.get(module, "").split():
+        old, _, new = pair.partition("=")
+        renames[old] = new
+    return renames
 
 
 def _follow_package(name: str) -> str | None:
@@ -394,7 +399,7 @@ def _warn(old: str, new: str, stacklevel: int) -> None:
 
 def _locate(module: str, name: str) -> tuple[str, str]:
     """Follow the table to a name's current module and spelling."""
-    while new := _NAMES.get(module, {}).get(name):
+    while new := _list_renames(module).get(name):
         home, _, name = new.rpartition(":")
         module = home or module
     return module, name
@@ -408,7 +413,7 @@ def _accept_old_keywords(module: str, target: object) -> object:
 
     signature = inspect.signature(target)
     old_names = {}
-    for old, new in _NAMES.get(module, {}).items():
+    for old, new in _list_renames(module).items():
         is_parameter = old.startswith("*")
         if is_parameter and new in signature.parameters:
             old_names[new] = old[1:]
@@ -436,7 +441,7 @@ def _forward(module: ModuleType, name: str) -> object:
     if name == "__all__":  # for `from old import *`
         names = vars(importlib.import_module(f"corral.{home}"))
         public = names.get(name) or [each for each in names if not each.startswith("_")]
-        return [*public, *(old for old in _NAMES.get(home, ()) if old.isidentifier())]
+        return [*public, *(old for old in _list_renames(home) if old.isidentifier())]
     home, current = _locate(home, name)
     has_moved = home != here or current != name
     if has_moved and not name.startswith("__"):
@@ -491,7 +496,7 @@ class _ForwardingLoader(SourceFileLoader):
         super().exec_module(module)
         vars(module)["__getattr__"] = lambda name: _forward(module, name)
         here = self.name.removeprefix("corral.")
-        for path, new in _NAMES.get(here, {}).items():
+        for path, new in _list_renames(here).items():
             class_name, _, old = path.rpartition(".")
             if class_name:
                 class_name = _locate(here, class_name)[1]
@@ -550,7 +555,7 @@ class Finder:
             return None
         if moved := _follow_package(name):
             return _find_moved(name, moved)
-        if not (name in RENAMED or name in _NAMES):
+        if not (name in RENAMED or name in _ROWS):
             return None
         spec = PathFinder.find_spec(fullname, path, target)
         # Below the alias of a package, the search finds a moved module's file under its old name.

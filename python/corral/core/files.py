@@ -9,7 +9,6 @@ import json
 import os
 import re
 import shlex
-import tomllib
 from collections import Counter
 from pathlib import Path
 from typing import Any, Final
@@ -121,6 +120,8 @@ def syntax_hint(text: str, *, toml: bool = False) -> str:
 
 
 def _parse_object(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
+    import tomllib  # here, to keep it out of an idle runner's memory
+
     def unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         for key, count in Counter(key for key, _ in pairs).items():
             if count > 1:

@@ -11,7 +11,7 @@ import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -20,7 +20,7 @@ from corral.core.cli import defer_garbage_collection, log_level_option
 from corral.core.diagnosis.queries import add_query_commands
 from corral.core.errors import UsageError
 from corral.core.imports import hide_module
-from corral.cowboy.cli.clones import clones
+from corral.cowboy.cli.command_table import CommandTable
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     EXIT_UNHEALTHY,
@@ -32,19 +32,25 @@ from corral.cowboy.cli.common import (
     settings_of_host,
     source_argument,
 )
-from corral.cowboy.cli.doctor import doctor
-from corral.cowboy.cli.explain import explain, resubmit
-from corral.cowboy.cli.post import post
-from corral.cowboy.cli.pr import issue, pr
-from corral.cowboy.cli.reply import reply
-from corral.cowboy.cli.turns import list_requests, turns
 
 if TYPE_CHECKING:
+    from corral.core.diagnosis.listing import Query
     from corral.cowboy.settings import CowboySettings
     from corral.runner.environment import Inheritance
     from corral.runner.protocol.plan import Plan
 
 BACKUP_TIMEOUT_S: Final = 600.0
+_COMMAND_MODULES: Final = {
+    "clones": "corral.cowboy.cli.clones",
+    "doctor": "corral.cowboy.cli.doctor",
+    "explain": "corral.cowboy.cli.explain",
+    "issue": "corral.cowboy.cli.pr",
+    "post": "corral.cowboy.cli.post",
+    "pr": "corral.cowboy.cli.pr",
+    "reply": "corral.cowboy.cli.reply",
+    "resubmit": "corral.cowboy.cli.explain",
+    "turns": "corral.cowboy.cli.turns",
+}
 
 ADOPTION = """\
 These streams were last served by another ledger, or by a newer copy of this one. Adopting hands
@@ -59,6 +65,7 @@ Then check the outbox for replies sent since the backup.
 
 @click.group(
     cls=EntryGroup,
+    commands=CommandTable(_COMMAND_MODULES),
     no_args_is_help=False,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
@@ -157,10 +164,11 @@ def runner(
     """
     with hide_module("ssl"):  # from asyncio: the runner opens no TLS connection
         from corral.core import logs
+    with hide_module("bz2"), hide_module("lzma"):  # from shutil: it makes no archive
+        from corral.runner import main as service
 
     logs.configure("cowboy-runner", level=log_level)
     from corral.core.system.forked_call import call_in_child
-    from corral.runner import main as service
     from corral.runner.environment import Inheritance, for_runs
     from corral.runner.sandbox.confinement import Sandbox, SandboxPlan
 
@@ -388,9 +396,13 @@ def schema() -> None:
     click.echo(schema_text(), nl=False)
 
 
-for _command in (turns, clones, doctor, explain, resubmit, reply, post, pr, issue):
-    cli.add_command(_command)
-add_query_commands(cli, list_requests, "explain")
+def _list_requests(query: "Query") -> Mapping[str, Any]:
+    from corral.cowboy.cli.turns import list_requests
+
+    return list_requests(query)
+
+
+add_query_commands(cli, _list_requests, "explain")
 
 
 if __name__ == "__main__":

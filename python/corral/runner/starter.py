@@ -44,9 +44,6 @@ from corral.runner.replies.outcome import FOLDER_MISSING
 from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun
-from corral.runner.runs.transcriber import Transcriber
-from corral.runner.runs.voice_run import VoiceRun
-from corral.runner.runs.wake import TamqRun
 from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
 from corral.runner.storage.directories import Channel, TurnFiles, remove_tree
 from corral.runner.supervision import reboots
@@ -57,7 +54,7 @@ from corral.runner.supervision.store import RecordStore, RunRecord
 from corral.runner.tasks import report_errors
 from corral.runner.voice import audio, voice_texts
 
-# Only a runner with an ACP source loads the ACP client.
+# Each agent has a runner, so that loads the ACP client and most kinds of run only if it needs them.
 if TYPE_CHECKING:
     from corral.core.control_socket import Handler
     from corral.runner.acp.pool import Pool
@@ -68,6 +65,7 @@ if TYPE_CHECKING:
     from corral.runner.homes.registry import Homes
     from corral.runner.runs.acp_run import AcpRun
     from corral.runner.runs.kinds import Run
+    from corral.runner.runs.transcriber import Transcriber
 
 RUNS_MAX = 1024
 FDS_PER_RUN = 6
@@ -145,15 +143,18 @@ class Starter:
         self._listings: dict[bool, asyncio.Task[None]] = {}  # by whether they have sizes
         self._secrets: dict[str, Secrets] = {}  # by source
         self._variables: dict[str, str] = {}  # from which they were collected
-        self._transcribers = {
-            source: Transcriber(
-                plan.voice, plan.environment, self._launcher, self._scratch(channels)
-            )
-            for source, plan in plans.items()
-            if isinstance(plan, ExecPlan | AcpPlan) and plan.voice.command and channels is not None
-        }
+        self._transcribers: dict[str, Transcriber] = {}  # by source
         if channels is not None:
+            self._create_transcribers(self._scratch(channels))
             remove_tree(self._scratch(channels))  # left by a killed runner
+
+    def _create_transcribers(self, scratch: Path) -> None:
+        for source, plan in self._plans.items():
+            if isinstance(plan, ExecPlan | AcpPlan) and plan.voice.command:
+                from corral.runner.runs.transcriber import Transcriber
+
+                transcriber = Transcriber(plan.voice, plan.environment, self._launcher, scratch)
+                self._transcribers[source] = transcriber
 
     def _open_homes(self) -> None:
         sandbox = self._launcher.sandbox
@@ -179,7 +180,6 @@ class Starter:
         plans = {source: plan for source, plan in self._plans.items() if isinstance(plan, AcpPlan)}
         if not plans or self._channels is None:
             return {}
-        # Load the runs now too: an upgrade may replace their files before the first turn.
         from corral.runner.acp.pool import Pool
         from corral.runner.projects.provenance import Activity
 
@@ -355,6 +355,8 @@ class Starter:
                 case TamqPlan() if self._launcher.sandbox:
                     raise RefusedError(LIVE_SESSION)
                 case TamqPlan():
+                    from corral.runner.runs.wake import TamqRun
+
                     self._store.save(record)
                     return Started(TamqRun(plan, request, on_over, on_progress), record)
                 case AcpPlan() if request.approval == STEER_ID:
@@ -364,6 +366,8 @@ class Starter:
                     self._store.save(record)
                     return Started(SteeringRun(pool, request, on_over), record)
                 case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
+                    from corral.runner.runs.voice_run import VoiceRun
+
                     transcriber = self._find_transcriber(plan, request)
                     voice = VoiceRun(transcriber, request, on_over, on_progress)
                     run, record = self._start_agent(
@@ -385,6 +389,8 @@ class Starter:
         plan = self._plans.get(source_of(turn))
         if not isinstance(plan, TamqPlan):
             return None
+        from corral.runner.runs.wake import TamqRun
+
         request = PrepareRequest(
             turn=turn,
             attempt=attempt,
@@ -439,7 +445,7 @@ class Starter:
 
     def _find_transcriber(
         self, plan: ExecPlan | AcpPlan, request: PrepareRequest
-    ) -> Transcriber | None:
+    ) -> "Transcriber | None":
         transcriber = self._transcribers.get(request.source)
         if transcriber is None:
             return None

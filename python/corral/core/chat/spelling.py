@@ -5,7 +5,6 @@ Both apply only to a whole message, and only for agents that are known to use th
 
 import re
 import unicodedata
-from difflib import SequenceMatcher
 from typing import Final
 
 from corral.core.chat.commands import BY_SPELLING, HANDOFF, HELP, SCHEDULE, Command, Follows
@@ -110,4 +109,6 @@ def _is_whole_command(text: str) -> bool:
 def _is_similar(word: str, name: str) -> bool:
     if sorted(word) == sorted(name):  # only the order of the letters differs
         return True
+    from difflib import SequenceMatcher  # here, to keep it out of an idle runner's memory
+
     return word[0] == name[0] and SequenceMatcher(None, word, name).ratio() >= SIMILARITY_MIN

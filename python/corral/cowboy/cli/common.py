@@ -4,7 +4,6 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 import click
-from click.shell_completion import CompletionItem
 
 from corral.core.cli import EXIT_UNHEALTHY, Output, ProgramGroup, json_option
 from corral.core.errors import CorralError, UsageError
@@ -51,7 +50,7 @@ def source_option(command: CommandT) -> CommandT:
     return add_option(command)
 
 
-def _complete_agent(_: click.Context, __: click.Parameter, start: str) -> list[CompletionItem]:
+def _complete_agent(_: click.Context, __: click.Parameter, start: str) -> list[str]:
     from corral.core.settings import load
     from corral.cowboy.settings import CowboySettings
 
@@ -59,12 +58,10 @@ def _complete_agent(_: click.Context, __: click.Parameter, start: str) -> list[C
         names = load(CowboySettings).agents()
     except CorralError:
         return []
-    return [CompletionItem(name) for name in names if name.startswith(start)]
+    return [name for name in names if name.startswith(start)]
 
 
-def _complete_source(
-    context: click.Context, _: click.Parameter, start: str
-) -> list[CompletionItem]:
+def _complete_source(context: click.Context, _: click.Parameter, start: str) -> list[str]:
     from corral.core.settings import load
     from corral.cowboy.settings import CowboySettings
 
@@ -76,7 +73,7 @@ def _complete_source(
         names = {name for agent in agents for name in settings.load_sources(agent).sources}
     except CorralError:
         return []
-    return [CompletionItem(name) for name in sorted(names) if name.startswith(start)]
+    return [name for name in sorted(names) if name.startswith(start)]
 
 
 def turn_argument(command: CommandT) -> CommandT:
@@ -84,7 +81,7 @@ def turn_argument(command: CommandT) -> CommandT:
     return click.argument("turn_id", shell_complete=_complete_turn)(command)
 
 
-def _complete_turn(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
+def _complete_turn(context: click.Context, _: click.Parameter, start: str) -> list[str]:
     request = {"op": "turns", "source": None, "state": None}
     agent = str(context.params.get("agent"))
     try:
@@ -92,7 +89,7 @@ def _complete_turn(context: click.Context, _: click.Parameter, start: str) -> li
     except CorralError:
         return []
     names = [str(turn["turn_id"]) for turn in turns]
-    return [CompletionItem(name) for name in names if name.startswith(start)]
+    return [name for name in names if name.startswith(start)]
 
 
 def turn_id_of(agent: str, text: str) -> str:

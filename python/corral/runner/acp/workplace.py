@@ -20,11 +20,9 @@ from corral.runner.acp.work.interruptions import Interruptions
 from corral.runner.network.plan import Egress, NetworkPlan
 from corral.runner.projects import environment_script, rights
 from corral.runner.projects.clone_paths import locate_clones
-from corral.runner.projects.follow_up_clones import update_clone
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.projects.manifests import Manifest, read_manifest
 from corral.runner.projects.merges.clone import UsedClone
-from corral.runner.projects.merges.watch import MergeWatch, is_repeat
 from corral.runner.projects.projects import (
     Location,
     Projects,
@@ -47,8 +45,10 @@ from corral.runner.storage.directories import (
 from corral.runner.vendors.default import HOST_TOOL
 from corral.runner.vendors.registry import VENDORS
 
+# Only a conversation in a clone loads the code for merges, and only one with a token the forge's.
 if TYPE_CHECKING:
     from corral.runner.forge.lookups import Lookups
+    from corral.runner.projects.merges.watch import MergeWatch
 
 INLINE_MAX_BYTES = 64 * 1024  # the bridge makes a file of a longer reply, with its last line
 PUSH_LINE_MAX_BYTES = 3 * 1024
@@ -260,6 +260,8 @@ class Workplace:
         await self.enter(transcript)
         if self._projects is None or not self.location.branch:
             return
+        from corral.runner.projects.merges.watch import MergeWatch
+
         egress = self._build_egress()._replace(refused=None, uses_keys=False)
         clone = UsedClone(self._projects.git.enter_home(self.channel), self.root, egress)
         if self.channel.has_record(records.FOLLOW_UP):
@@ -281,8 +283,8 @@ class Workplace:
         self, request: PrepareRequest, transcript: Transcript, *, is_warm: bool
     ) -> None:
         """Before a request for work, leave a pushed branch that is known to have ended."""
-        if self._follow_up_clone is not None and not is_repeat(request):
-            self._briefing = await update_clone(self._follow_up_clone, self.location.branch)
+        if self._follow_up_clone is not None:
+            await self._update_follow_up_clone(self._follow_up_clone, request)
         if self._merges is None or self._holding is None:
             return
         has_work = request.order.text or request.files
@@ -352,6 +354,13 @@ class Workplace:
         notes.append(self._briefing)
         self._briefing = ""
         return join_paragraphs(*notes)
+
+    async def _update_follow_up_clone(self, clone: UsedClone, request: PrepareRequest) -> None:
+        from corral.runner.projects.follow_up_clones import update_clone
+        from corral.runner.projects.merges.watch import is_repeat
+
+        if not is_repeat(request):
+            self._briefing = await update_clone(clone, self.location.branch)
 
     def _resolve_root(self) -> Path:
         if self.is_private:

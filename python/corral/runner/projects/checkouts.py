@@ -20,7 +20,7 @@ from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
 from corral.runner.network.plan import Egress
 from corral.runner.projects.clone_paths import ClonePaths, parse_project
-from corral.runner.projects.cloning import CloneRequest, SourceError, create_clone
+from corral.runner.projects.clone_requests import CloneRequest, SourceError
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.manifests import (
     Manifest,
@@ -29,7 +29,6 @@ from corral.runner.projects.manifests import (
     write_manifest,
 )
 from corral.runner.projects.merges.clone import UsedClone
-from corral.runner.projects.merges.copies import has_copies
 from corral.runner.projects.pushed_branches import record_pushed_branch
 from corral.runner.projects.repository import resolve
 from corral.runner.projects.unfinished import list_work
@@ -180,6 +179,8 @@ class Checkouts:
         return True
 
     async def _clone(self, request: CloneRequest, entry: Path) -> str:
+        from corral.runner.projects.cloning import create_clone
+
         partial = self._new_temporary_path()
         description = await create_clone(self.git, request, partial)
         self.paths.link(entry, request.checkout)
@@ -234,6 +235,8 @@ class Checkouts:
 
     async def _confirm_pushes(self, checkout: Path, project: str, deadline_s: float) -> bool:
         """Whether the clone has no commits of its own, or the remote still has their changes."""
+        from corral.runner.projects.merges.copies import has_copies
+
         settings = self._plan.projects.get(project)
         base_branch = settings.get("base_branch") if settings else ""
         limit_s = min(deadline_s, asyncio.get_running_loop().time() + REMOTE_TIMEOUT_S)

@@ -3,14 +3,14 @@
 import os
 import re
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
 
 from corral.core.crashpoints import crashpoint
 from corral.runner import crashpoints
 from corral.runner.projects import git_settings
 from corral.runner.projects.bases import Base, Start
+from corral.runner.projects.clone_requests import CloneRequest, SourceError
 from corral.runner.projects.fetching import FETCH, FetchError, FreshClone
 from corral.runner.projects.git import CommandError, Git
 from corral.runner.projects.git_settings import Setting
@@ -30,7 +30,6 @@ from corral.runner.projects.repository import (
     read_repository,
 )
 from corral.runner.projects.safeguards import Safeguards, append
-from corral.runner.protocol.forge_route import ForgeRoute
 from corral.runner.replies.choices import escape, format_name
 
 NAMES_MAX = 5
@@ -41,25 +40,6 @@ _LFS = (
     Setting("filter.lfs.process", "git-lfs filter-process"),
     Setting("filter.lfs.required", "true"),
 )
-
-
-class CloneRequest(NamedTuple):
-    """`is_replacement` says that the conversation may have pushed from an earlier clone."""
-
-    project: Mapping[str, Any]
-    checkout: Path
-    branch: str
-    is_replacement: bool = False
-    forge: ForgeRoute | None = None
-    session: str = ""
-
-
-class SourceError(CommandError):
-    """The source cannot be cloned, for a `reason` that the sender may see."""
-
-    def __init__(self, reason: str, cause: str = "") -> None:
-        super().__init__(cause or reason)
-        self.reason = reason
 
 
 async def create_clone(git: Git, request: CloneRequest, directory: Path) -> str:

@@ -3,7 +3,6 @@
 import contextlib
 import hashlib
 import os
-import tempfile
 from pathlib import Path
 
 
@@ -17,6 +16,8 @@ class Copies:
         """Write a file that never changes."""
         path = self._folder / hashlib.sha256(content).hexdigest()
         if read_if_possible(path) != content:
+            import tempfile  # here, because most runners find their files written
+
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             descriptor, temporary = tempfile.mkstemp(dir=self._folder)
             try:

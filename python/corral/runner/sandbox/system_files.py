@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Final
 
 from corral.runner import network
-from corral.runner.network import relays
 from corral.runner.network.plan import NODE_PRELOAD, PROXY_PORT, NetworkPlan
 from corral.runner.sandbox.copies import Copies, read_if_possible
 from corral.runner.sandbox.layout import VISIBLE, Access, Layout
@@ -86,6 +85,8 @@ def add_ssh_proxy(layout: Layout, copies: Copies) -> None:
 
 def replace_hosts(layout: Layout, copies: Copies, plan: NetworkPlan) -> None:
     """Lead the names of allowed hosts to their relays."""
+    from corral.runner.network import relays
+
     addresses = relays.assign_addresses(plan)
     if addresses and (content := read_if_possible(HOSTS)) is not None:
         real, links = trace_links(HOSTS)

@@ -5,7 +5,6 @@ import json
 import os
 import re
 import shlex
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -361,7 +360,7 @@ class Codex(Vendor):
         for text in self.read_key_settings(environment, folder):
             config = parse_object(text)
             with contextlib.suppress(ValueError, RecursionError):
-                config = tomllib.loads(text)
+                config = _parse_toml(text)
             for custom in map(as_object, as_object(config.get("model_providers")).values()):
                 names.append(custom.get("env_key"))
                 names += as_object(custom.get("env_http_headers")).values()
@@ -372,7 +371,7 @@ class Codex(Vendor):
         config: dict[str, Any] = {}
         for file in self.key_settings:
             with contextlib.suppress(ValueError):
-                config |= tomllib.loads(read_settings(file.locate_folder(environment) / file.name))
+                config |= _parse_toml(read_settings(file.locate_folder(environment) / file.name))
         config |= parse_object(environment.get("CODEX_CONFIG", ""))
         chosen = environment.get("MODEL_PROVIDER") or str(config.get("model_provider"))
         custom = as_object(as_object(config.get("model_providers")).get(chosen))
@@ -454,6 +453,12 @@ class Codex(Vendor):
         if text.startswith(_QUOTA_CODE):
             return "usageLimitExceeded"
         return str(data.get("codexErrorInfo") or data.get("reason") or "")
+
+
+def _parse_toml(text: str) -> dict[str, Any]:
+    import tomllib  # here, because the runners of other agents load this module too
+
+    return tomllib.loads(text)
 
 
 def _pair_neighbours(locations: list[str], diffs: list[dict[str, Any]]) -> dict[str, str]:

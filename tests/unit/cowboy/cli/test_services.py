@@ -27,6 +27,16 @@ UNUSED_BY_SERVICES = {
     "prometheus_client",
     "rich",
 }
+LOADED_ON_DEMAND = {
+    "corral.cowboy.cli.doctor",
+    "corral.runner.projects.cloning",
+    "corral.runner.projects.merges.watch",
+    "corral.runner.runs.transcriber",
+    "corral.runner.runs.wake",
+    "difflib",
+    "lzma",
+    "tomllib",
+}
 RUNNER_UNTIL_READY = """
 import dataclasses, signal
 from corral.cowboy.main import cli
@@ -125,6 +135,7 @@ class TestImports:
         loaded = modules_after(RUNNER_UNTIL_READY, {"COWBOY_CHANNELS_DIR": str(host.runtime / "c")})
         assert ("corral.runner.acp.conversation" in loaded) == (kind == "acp")
         assert not loaded & {*UNUSED_BY_SERVICES, "pydantic", "redis", "hiredis", "sqlite3"}
+        assert not loaded & LOADED_ON_DEMAND
 
     @pytest.mark.suite("ci")
     def test_the_daemon_loads_neither_the_runner_nor_unused_libraries(self):

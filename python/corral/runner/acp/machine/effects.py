@@ -9,6 +9,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from corral.runner.acp.machine.events import Cancel, Event, Scope
+from corral.runner.acp.machine.fieldless import Fieldless
 from corral.runner.acp.machine.items import Command, Item, ListedCall, Reported
 from corral.runner.protocol.messages import PrepareRequest, RunResult
 from corral.runner.replies.outcome import AgentError
@@ -58,15 +59,15 @@ class DropEcho(NamedTuple):
     error: str | AgentError
 
 
-class EndMessage(NamedTuple):
+class EndMessage(Fieldless):
     """Post the message, unless the rate limit makes it wait."""
 
 
-class FlushMessage(NamedTuple):
+class FlushMessage(Fieldless):
     pass
 
 
-class PostNothing(NamedTuple):
+class PostNothing(Fieldless):
     """Post the reply that a producer does not show, with the cost and the count of own turns."""
 
 
@@ -88,7 +89,7 @@ class RouteOutput(NamedTuple):
     request: PrepareRequest
 
 
-class UpdateReservation(NamedTuple):
+class UpdateReservation(Fieldless):
     """Store the notice that a kill would leave true."""
 
 
@@ -126,11 +127,11 @@ class NoteInReply(NamedTuple):
     sentence: str
 
 
-class PassOnOpenCalls(NamedTuple):
+class PassOnOpenCalls(Fieldless):
     """Let late output know the prompt's open tool calls."""
 
 
-class PostReplyLate(NamedTuple):
+class PostReplyLate(Fieldless):
     pass
 
 
@@ -151,15 +152,15 @@ ReplyEffect = (
 )
 
 
-class AskLate(NamedTuple):
+class AskLate(Fieldless):
     """Post the agent's oldest open request as a question."""
 
 
-class RecordQuestion(NamedTuple):
+class RecordQuestion(Fieldless):
     pass
 
 
-class DetachQuestion(NamedTuple):
+class DetachQuestion(Fieldless):
     """Keep the question open, although its prompt has ended."""
 
 
@@ -193,7 +194,7 @@ class ListUpdate(NamedTuple):
     is_listed: bool
 
 
-class StoreList(NamedTuple):
+class StoreList(Fieldless):
     pass
 
 
@@ -201,7 +202,7 @@ class EndList(NamedTuple):
     is_finished: bool
 
 
-class EraseList(NamedTuple):
+class EraseList(Fieldless):
     pass
 
 
@@ -237,7 +238,7 @@ class StoreOwnCall(NamedTuple):
     has_failed: bool
 
 
-class StoreOwnReply(NamedTuple):
+class StoreOwnReply(Fieldless):
     """Likewise, that the chat has got its text."""
 
 
@@ -279,7 +280,7 @@ RecordEffect = (
 # ------------------------------------------------------------ the agent
 
 
-class CountReplay(NamedTuple):
+class CountReplay(Fieldless):
     pass
 
 
@@ -303,11 +304,11 @@ class ExplainError(NamedTuple):
     task: str
 
 
-class CheckReviews(NamedTuple):
+class CheckReviews(Fieldless):
     """Returns `ReviewFailed` if the turn's last calls lacked their automatic review."""
 
 
-class DiscardReviews(NamedTuple):
+class DiscardReviews(Fieldless):
     pass
 
 
@@ -331,15 +332,15 @@ class StartStopNote(NamedTuple):
     request: PrepareRequest
 
 
-class InterruptTurn(NamedTuple):
+class InterruptTurn(Fieldless):
     """Send `session/cancel` in the background."""
 
 
-class ExpectCost(NamedTuple):
+class ExpectCost(Fieldless):
     pass
 
 
-class KillProgram(NamedTuple):
+class KillProgram(Fieldless):
     """Kill the program behind the adapter, and give up a report that it works on."""
 
 
@@ -371,7 +372,7 @@ class CancelSubagents(NamedTuple):
     items: Sequence[Reported]
 
 
-class CancelTurn(NamedTuple):
+class CancelTurn(Fieldless):
     pass
 
 
@@ -381,15 +382,15 @@ class CancelPrompt(NamedTuple):
     cancel: Cancel
 
 
-class AwaitPrompt(NamedTuple):
+class AwaitPrompt(Fieldless):
     pass
 
 
-class AwaitCost(NamedTuple):
+class AwaitCost(Fieldless):
     pass
 
 
-class EndRequestCommands(NamedTuple):
+class EndRequestCommands(Fieldless):
     pass
 
 
@@ -403,7 +404,7 @@ class KillAllWork(NamedTuple):
     has_goal: bool
 
 
-class AwaitClose(NamedTuple):
+class AwaitClose(Fieldless):
     pass
 
 
@@ -423,15 +424,15 @@ SlowEffect = (
 # ------------------------------------------------------------ the conversation in its pool
 
 
-class AnnounceActivity(NamedTuple):
+class AnnounceActivity(Fieldless):
     pass
 
 
-class WatchDisk(NamedTuple):
+class WatchDisk(Fieldless):
     pass
 
 
-class PostPushes(NamedTuple):
+class PostPushes(Fieldless):
     """Give a message to the pushes of work that has ended without one."""
 
 
@@ -441,15 +442,15 @@ class PostLeftovers(NamedTuple):
     scope: Scope
 
 
-class PostCost(NamedTuple):
+class PostCost(Fieldless):
     pass
 
 
-class Release(NamedTuple):
+class Release(Fieldless):
     """End the claim of a cancel. `Released` follows."""
 
 
-class FreeSession(NamedTuple):
+class FreeSession(Fieldless):
     """Let a new process have the session, while this one's commands go on."""
 
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from corral.core.failures.kinds import Leftover
 from corral.core.wire.chats import Chat
 from corral.core.wire.work import Query
+from corral.runner.acp.machine.fieldless import Fieldless
 from corral.runner.acp.machine.items import CallUpdate, Command, Item
 from corral.runner.protocol.messages import PrepareRequest, RunResult
 from corral.runner.replies.outcome import AgentError
@@ -70,11 +71,11 @@ class RequestAccepted(NamedTuple):
     continues_previous: bool = False  # with the answers to an async form
 
 
-class ConfirmationAsked(NamedTuple):
+class ConfirmationAsked(Fieldless):
     """The prompt is a command that a person must approve first."""
 
 
-class ConfirmationEnded(NamedTuple):
+class ConfirmationEnded(Fieldless):
     pass
 
 
@@ -87,15 +88,15 @@ class PromptReady(NamedTuple):
     signs: Sequence[Sign] = ()  # of a goal that it sets or clears
 
 
-class PromptSent(NamedTuple):
+class PromptSent(Fieldless):
     """The prompt, or one of its follow-ups, goes to the agent."""
 
 
-class PromptSteered(NamedTuple):
+class PromptSteered(Fieldless):
     pass
 
 
-class CallDenied(NamedTuple):
+class CallDenied(Fieldless):
     pass
 
 
@@ -106,7 +107,7 @@ class FollowUpQueued(NamedTuple):
     chat: Chat | None = None  # replaces the request's
 
 
-class FollowUpTaken(NamedTuple):
+class FollowUpTaken(Fieldless):
     pass
 
 
@@ -116,7 +117,7 @@ class AgentResponded(NamedTuple):
     stop_reason: str
 
 
-class PromptAnswered(NamedTuple):
+class PromptAnswered(Fieldless):
     """No follow-up is left."""
 
 
@@ -125,7 +126,7 @@ class PromptEnded(NamedTuple):
     has_async_forms: bool = False
 
 
-class ErrorReturned(NamedTuple):
+class ErrorReturned(Fieldless):
     """The request's turn ends with the agent's error."""
 
 
@@ -161,18 +162,18 @@ class UsageArrived(NamedTuple):
     has_answer: bool = False  # the latest prompt has text
 
 
-class PermissionAsked(NamedTuple):
+class PermissionAsked(Fieldless):
     """A permission request or form waits for an answer."""
 
 
-class AgentExited(NamedTuple):
+class AgentExited(Fieldless):
     pass
 
 
 # ------------------------------------------------------------ processes
 
 
-class ClockRead(NamedTuple):
+class ClockRead(Fieldless):
     """Nothing has happened. The state gets a new snapshot, for a query."""
 
 
@@ -181,7 +182,7 @@ class ProcessesScanned(NamedTuple):
     adopts: bool = False  # a running prompt's processes become items too
 
 
-class SettleTimerFired(NamedTuple):
+class SettleTimerFired(Fieldless):
     pass
 
 
@@ -226,15 +227,15 @@ class ReportEnded(NamedTuple):
     error: AgentError | None = None
 
 
-class ReportSettled(NamedTuple):
+class ReportSettled(Fieldless):
     """The failure of a report, if any, is posted."""
 
 
-class ReportPosted(NamedTuple):
+class ReportPosted(Fieldless):
     pass
 
 
-class StopNoteEnded(NamedTuple):
+class StopNoteEnded(Fieldless):
     pass
 
 
@@ -253,7 +254,7 @@ class RequestRefused(NamedTuple):
     request: PrepareRequest
 
 
-class TurnEnded(NamedTuple):
+class TurnEnded(Fieldless):
     """A turn that has run has its result."""
 
 
@@ -261,34 +262,34 @@ class Released(NamedTuple):
     has_process: bool = True
 
 
-class ActivitySeen(NamedTuple):
+class ActivitySeen(Fieldless):
     """The agent has done something without a prompt."""
 
 
-class QuestionsAsked(NamedTuple):
+class QuestionsAsked(Fieldless):
     pass
 
 
-class QuestionTimerFired(NamedTuple):
+class QuestionTimerFired(Fieldless):
     pass
 
 
-class PollTimerFired(NamedTuple):
+class PollTimerFired(Fieldless):
     pass
 
 
-class WaitResumed(NamedTuple):
+class WaitResumed(Fieldless):
     """The conversation was released, or its work was polled."""
 
 
-class IdleTimerFired(NamedTuple):
+class IdleTimerFired(Fieldless):
     pass
 
 
 # ------------------------------------------------------------ a cancel, step by step
 
 
-class QuestionCancelled(NamedTuple):
+class QuestionCancelled(Fieldless):
     """The turn that shows the open question was cancelled."""
 
 
@@ -319,7 +320,7 @@ class LeftoversFound(NamedTuple):
     leftovers: Sequence[Leftover]
 
 
-class GoalCleared(NamedTuple):
+class GoalCleared(Fieldless):
     pass
 
 
@@ -359,7 +360,7 @@ class CloseRequested(NamedTuple):
     is_expected: bool = False  # a person has asked for it, or gets another notice
 
 
-class CloseStarted(NamedTuple):
+class CloseStarted(Fieldless):
     pass
 
 
@@ -367,9 +368,9 @@ class PromptAbandoned(NamedTuple):
     has_exited: bool = False
 
 
-class ProcessesClosed(NamedTuple):
+class ProcessesClosed(Fieldless):
     pass
 
 
-class LastMessagePosted(NamedTuple):
+class LastMessagePosted(Fieldless):
     pass

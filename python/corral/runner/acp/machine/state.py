@@ -40,6 +40,7 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine.effects import Effect
 from corral.runner.acp.machine.events import Traits
+from corral.runner.acp.machine.fieldless import Fieldless
 from corral.runner.acp.machine.inventory import Inventory
 from corral.runner.acp.machine.items import Item, Origin
 from corral.runner.acp.machine.snapshot import Snapshot
@@ -69,7 +70,7 @@ class Confirming(NamedTuple):
     follow_up: PrepareRequest | None = None
 
 
-class Withdrawn(NamedTuple):
+class Withdrawn(Fieldless):
     pass
 
 
@@ -77,7 +78,7 @@ class Running(NamedTuple):
     follow_up: PrepareRequest | None = None
 
 
-class Cancelling(NamedTuple):
+class Cancelling(Fieldless):
     pass
 
 
@@ -160,7 +161,7 @@ class OwnCycle(Enum):
     IMPOSSIBLE = auto()
 
 
-class Idle(NamedTuple):
+class Idle(Fieldless):
     pass
 
 
@@ -181,7 +182,7 @@ class Informing:
     progress: Progress
 
 
-class Trailing(NamedTuple):
+class Trailing(Fieldless):
     pass
 
 
@@ -190,11 +191,11 @@ class OwnTurn(NamedTuple):
     news: Sequence[Item] = ()  # the ended work that has started it
 
 
-class Dead(NamedTuple):
+class Dead(Fieldless):
     pass
 
 
-class CommandsOnly(NamedTuple):
+class CommandsOnly(Fieldless):
     pass
 
 

@@ -18,7 +18,6 @@ from corral.core.shapes import as_list, as_object, list_diffs, list_locations, r
 from corral.core.text import join_paragraphs
 from corral.core.wire.attachments import Attachment
 from corral.runner.replies.choices import make_visible
-from corral.runner.replies.diffs import compare
 from corral.runner.replies.redaction import Secrets
 from corral.runner.vendors.registry import VENDORS
 
@@ -162,6 +161,17 @@ def _take_fitting(items: list[str], max_chars: int) -> list[str]:
 # ---------------------------------------------------------------- files
 
 
+def _format_diff(diff: Mapping[str, Any], cwd: Path | None) -> list[str]:
+    from corral.runner.replies.diffs import compare
+
+    old = str(diff.get("oldText") or "")
+    lines = compare(old, str(diff.get("newText") or ""))
+    if _is_whole_file(old, diff["path"], cwd):
+        return lines
+    # The numbers would count from the passage.
+    return ["@@" if line.startswith("@@") else line for line in lines]
+
+
 def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileChange]:
     diffs = list_diffs(tool_call)
     locations = list_locations(tool_call)
@@ -169,11 +179,7 @@ def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileCh
     for diff in diffs:  # some agents send one for each hunk
         action = _find_action(tool_call, diff, cwd)
         change = changes.setdefault(diff["path"], FileChange(action, diff["path"]))
-        old = str(diff.get("oldText") or "")
-        lines = compare(old, str(diff.get("newText") or ""))
-        if not _is_whole_file(old, diff["path"], cwd):  # the numbers would count from the passage
-            lines = ["@@" if line.startswith("@@") else line for line in lines]
-        change.diff += lines
+        change.diff += _format_diff(diff, cwd)
     moves: dict[str, str] = {}  # ACP's diffs cannot express them
     for vendor in VENDORS:
         moves |= vendor.find_moves(tool_call)
