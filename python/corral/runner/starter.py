@@ -250,10 +250,10 @@ class Starter:
         for pool in self._pools.values():
             pool.spool.start(send)
             pool.unanswered.recover()
-            pool.start_sweeping()
             if pool.follower:
                 pool.follower.start()
-        for retention in self._retentions.values():
+        of_pools = [pool.retention for pool in self._pools.values()]
+        for retention in [*of_pools, *self._retentions.values()]:
             self._sweepers.append(report_errors(asyncio.create_task(retention.keep_sweeping())))
 
     def forget_late_output(self, turn: str) -> None:
@@ -494,9 +494,13 @@ class Starter:
         pool = self._pools.get(request.source)
         if pool is None or request.approval is not None or not request.origin.start_by_ms:
             return None
+        from corral.runner.acp.continuations import find_refusal
+
         desk = self._desks.get(request.source)
         is_in_terminal = desk is not None and desk.find_holder(request) is not None
-        return pool.refuse_continuation(request, is_in_terminal=is_in_terminal)
+        channel = pool.find_channel(request.session)
+        homes = self._launcher.homes
+        return find_refusal(request, pool.plan, channel, homes, is_in_terminal=is_in_terminal)
 
     def _needs_voice_run(self, plan: ExecPlan | AcpPlan, request: PrepareRequest) -> bool:
         """Without a transcriber, only a program's reply in a chat gets a remark from here."""

@@ -14,7 +14,7 @@ from corral.runner.acp.agent_control import AgentControl
 from corral.runner.acp.agent_requests import Responder
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.driver import Driver
-from corral.runner.acp.machine import cancels, effects, events, waits
+from corral.runner.acp.machine import cancels, effects, events, restarts
 from corral.runner.acp.machine.events import Event, Scope
 from corral.runner.acp.machine.prompts import CORRECTION_LOST
 from corral.runner.acp.machine.snapshot import Snapshot
@@ -127,6 +127,7 @@ class Conversation:
             driver=self.driver,
             connection=self.connection,
             session=self.session,
+            workplace=self.workplace,
             processes=self.processes,
             replies=self.replies,
             plan_modes=PlanModes(self.session.settings, self.replies.add_note),
@@ -186,25 +187,11 @@ class Conversation:
         return self.session.settings.take_cost_micros()
 
     def is_outdated(self) -> bool:
-        """Whether a new process would get another directory or sandbox, variables or servers."""
-        connection = self.connection
-        if self._observer.has_died():
-            return True
-        if connection.directory_id != self.workplace.identify_directory():
-            return True
-        if self.late.working:
-            self.driver.scan()
-        if waits.has_results_to_lose(self.driver.state):
-            return False
-        if self.session.ends_in_terminal() and not self.has_work():
-            return True
-        has_lost_server = self.processes.has_ended_server and connection.can_restore
-        if self.driver.state.failure_count or has_lost_server:
-            return not self.has_work()
-        if connection.has_outdated_sandbox() or connection.script.is_outdated():
-            return True
-        has_new_variables = connection.plan != self._plan  # or a new token
-        return has_new_variables or self.session.lacks_available_server()
+        """Whether the next request needs a new process."""
+        changes = self._observer.describe_changes(self._plan)
+        if restarts.needs_scan(self.driver.look(), changes):
+            self.driver.scan(adopts=True)
+        return restarts.is_due(self.driver.state, changes)
 
     def has_work(self) -> bool:
         """Look at the processes, and return whether anything but a turn goes on."""

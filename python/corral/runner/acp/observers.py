@@ -9,6 +9,7 @@ from corral.runner.acp.connection import Connection
 from corral.runner.acp.driver import Driver
 from corral.runner.acp.machine import events
 from corral.runner.acp.machine.items import CallUpdate
+from corral.runner.acp.machine.restarts import Changes
 from corral.runner.acp.machine.snapshot import OpenQuestion, Snapshot
 from corral.runner.acp.machine.state import CommandsOnly
 from corral.runner.acp.output import late_output
@@ -19,6 +20,8 @@ from corral.runner.acp.session.plan_modes import PlanModes
 from corral.runner.acp.tools import tool_calls
 from corral.runner.acp.work.request_processes import RequestProcesses
 from corral.runner.acp.work.work_log import WorkLog
+from corral.runner.acp.workplace import Workplace
+from corral.runner.protocol.plan import AcpPlan
 from corral.runner.vendors.default import Mark
 from corral.runner.vendors.registry import has_mark
 from corral.runner.vendors.work_signs import Sign, Started, TurnFailed
@@ -31,6 +34,7 @@ class Observer:
     driver: Driver
     connection: Connection
     session: Session
+    workplace: Workplace
     processes: RequestProcesses
     replies: Replies
     plan_modes: PlanModes
@@ -55,6 +59,23 @@ class Observer:
         has_died = self.connection.has_died()
         self.processes.adopt(self.connection.program.processes)
         return has_died
+
+    def describe_changes(self, plan: AcpPlan) -> Changes:
+        """Compare the running process with one that would start now, from this plan."""
+        connection = self.connection
+        has_new_settings = (
+            connection.has_outdated_sandbox()
+            or connection.script.is_outdated()
+            or connection.plan != plan
+            or self.session.lacks_available_server()
+        )
+        return Changes(
+            has_died=self.has_died(),
+            has_lost_directory=connection.directory_id != self.workplace.identify_directory(),
+            has_terminal_messages=self.session.ends_in_terminal(),
+            has_lost_server=self.processes.has_ended_server,
+            has_new_settings=has_new_settings,
+        )
 
     def read_update(self, session_id: object, update: dict[str, Any]) -> None:
         """Pass a `session/update` to the session or to the machine. Count any replay."""

@@ -1,20 +1,18 @@
 """The warm conversations of one source, bounded in number and idle time."""
 
-import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from corral.core.clock import mono_s, wall_ms
+from corral.core.clock import mono_s
 from corral.runner.acp.conversation import Conversation, Membership
 from corral.runner.acp.machine import events, waits
 from corral.runner.acp.output.push_lines import PushLines
 from corral.runner.acp.output.retry_notes import ShownNotes
 from corral.runner.acp.questions import approvals
 from corral.runner.acp.questions.unanswered import EVICTED, RESTARTED, Unanswered
-from corral.runner.acp.retention import SWEEP_INTERVAL_S, Retention
+from corral.runner.acp.retention import Retention
 from corral.runner.acp.roster import Roster
-from corral.runner.acp.session import forks
 from corral.runner.acp.start_queue import StartQueue
 from corral.runner.acp.work.work_log import WorkStore
 from corral.runner.acp.workplace import Workplace
@@ -33,7 +31,6 @@ from corral.runner.storage.directories import Channel
 from corral.runner.storage.spool import Spool
 from corral.runner.supervision.launcher import Launcher
 from corral.runner.supervision.reboots import Shutdown
-from corral.runner.tasks import report_errors
 
 if TYPE_CHECKING:
     from corral.runner.follow.follower import Follower
@@ -84,10 +81,10 @@ class Pool:
         )
         self.git = self._checkouts.git
         self.projects = Projects(plan, self._checkouts, agent)
-        self._retention = Retention(
+        self.retention = Retention(
             agent, source, channels, self.roster.has_process, self.roster.has_work, launcher.homes
         )
-        self._sweeper: asyncio.Task[None] | None = None
+        self.retention.on_sweep = self.work.purge
         self.pushes: PushReports | None = None
         self.follower: Follower | None = None
         if plan.forges:
@@ -111,18 +108,6 @@ class Pool:
             list_workers=lambda: list_workers(self.roster, self.projects),
         )
         self.pushes.on_message = self.follower.end_message
-
-    def start_sweeping(self) -> None:
-        """Delete expired files now, and at intervals until `close`."""
-
-        async def sweep() -> None:
-            while True:
-                self.work.purge()
-                await self._retention.sweep()
-                await asyncio.sleep(SWEEP_INTERVAL_S)
-
-        if self._sweeper is None:
-            self._sweeper = report_errors(asyncio.create_task(sweep()))
 
     @property
     def leaders(self) -> set[int]:
@@ -189,7 +174,7 @@ class Pool:
             return None
         channel = self.find_channel(request.session)
         if request.approval is None:
-            self._retention.register(channel, request)
+            self.retention.register(channel, request)
         if warm := self.roster.open.get(request.session):
             if warm.question is not None or not self._needs_new_process(warm, channel, request):
                 warm.driver.feed(events.Claimed(request.turn))
@@ -248,7 +233,7 @@ class Pool:
         closing = conversation.close()
         if conversation.late.enabled and not has_turn:  # otherwise a turn has a notice to send
             closing.add_done_callback(lambda _: self._post_pushes(conversation))
-        closing.add_done_callback(lambda _: self._retention.expire(session))
+        closing.add_done_callback(lambda _: self.retention.expire(session))
 
     def _report_background_work(self) -> None:
         self.on_background_work()
@@ -256,21 +241,6 @@ class Pool:
     async def stop(self, conversation: Conversation) -> None:
         """Retire a conversation and wait until its processes are gone."""
         await conversation.close()
-
-    def refuse_continuation(self, request: PrepareRequest, *, is_in_terminal: bool) -> str | None:
-        """Return the reply to an automatic continuation, if a cause known only here prevents it."""
-        channel = self.find_channel(request.session)
-        if is_in_terminal or forks.is_lent(channel, channel.session_id() or ""):
-            because = "this conversation was opened in a terminal"
-        elif self._launcher.homes and self._launcher.homes.has_moved(channel, request):
-            because = "this conversation has moved to another home, without the old home's files"
-        elif not self.plan.auto_continue:
-            because = "the operator has turned that off"
-        elif wall_ms() > request.origin.start_by_ms:
-            because = "that is over an hour late"
-        else:
-            return None
-        return f"I did not continue your request, because {because}. Write to me if I should go on."
 
     def withdraw(self, turn: str) -> None:
         """Deny the open question that was this turn's reply, if there is one."""
@@ -304,8 +274,6 @@ class Pool:
         self.shutdown = max(self.shutdown, shutdown)
 
     async def close(self) -> None:
-        if self._sweeper is not None:
-            self._sweeper.cancel()
         if self.follower is not None:
             await self.follower.close()
         for conversation in list(self.roster.open.values()):

@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING
 
 from corral.core.chat.commands import NOT_RUN
 from corral.core.crashpoints import crashpoint
-from corral.core.wire.work import WorkKind
 from corral.runner import crashpoints
 from corral.runner.acp import errors
 from corral.runner.acp.agent_control import AgentControl
 from corral.runner.acp.connection import Connection
 from corral.runner.acp.content import explain_unheard_audio, is_slash_command
 from corral.runner.acp.driver import Driver
-from corral.runner.acp.machine import events
+from corral.runner.acp.machine import events, prompts
 from corral.runner.acp.machine.state import PromptResult
 from corral.runner.acp.observers import Observer
 from corral.runner.acp.output import retry_notes
@@ -163,9 +162,7 @@ class PromptSender:
         if not is_slash_command(text):
             request = self._add_own_progress(prompt, request)
         stop_reason = await self._exchange_prompts(prompt, request, text)
-        has_subagents = bool(self.driver.state.inventory.list_items(WorkKind.SUBAGENT))
-        if has_subagents and self.observer.has_died():
-            # An adapter that holds its response for a subagent still sends it then.
+        if prompts.is_response_void(self.driver.state, has_died=self.observer.has_died()):
             self.connection.kill_adapter()
             raise ConnectionError
         await self.driver.run(events.PromptAnswered())

@@ -39,7 +39,10 @@ class _Entry:
 
 
 class Retention:
-    """`is_open` says whether a channel may have a process, and `is_busy` whether that has work."""
+    """The expiry of one source's files.
+
+    `is_open` says whether a channel may have a process, and `is_busy` whether that has work.
+    """
 
     def __init__(
         self,
@@ -50,6 +53,7 @@ class Retention:
         is_busy: Callable[[Channel], bool],
         homes: HomeLookup | None = None,
     ) -> None:
+        self.on_sweep: Callable[[], None] = lambda: None
         self._homes = homes
         self._agent = agent
         self._channels = channels
@@ -85,6 +89,7 @@ class Retention:
 
     async def keep_sweeping(self) -> None:
         while True:
+            self.on_sweep()
             await self.sweep()
             await asyncio.sleep(SWEEP_INTERVAL_S)
 

@@ -8,7 +8,7 @@ import pytest
 from corral.core.wire.attachments import Attachment, encode
 from corral.core.wire.chats import Chat
 from corral.local.servers.wait import until_true
-from corral.runner.acp import pool, retention, uploads
+from corral.runner.acp import retention, uploads
 from corral.runner.protocol.names import session_id
 from corral.runner.storage.directories import Channel
 from tests import suites
@@ -61,7 +61,7 @@ async def test_new_deletes_the_uploads_of_earlier_conversations_once_they_are_id
 
 @pytest.mark.parametrize("limit", [(uploads, "RETENTION_S"), (retention, "SOURCE_MAX_BYTES")])
 async def test_a_sweep_spares_an_open_request(runner, monkeypatch, limit):
-    monkeypatch.setattr(pool, "SWEEP_INTERVAL_S", 0.01)
+    monkeypatch.setattr(retention, "SWEEP_INTERVAL_S", 0.01)
     await runner.start()
     await runner.say("hello", **message("one", "a"))
     question = await runner.run("run x", **message("two", "b"))

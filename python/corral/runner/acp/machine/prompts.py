@@ -110,6 +110,11 @@ def note_response(state: State, event: events.AgentResponded) -> None:
     state.request.is_steered = False
 
 
+def is_response_void(state: State, *, has_died: bool) -> bool:
+    """An adapter that holds its response for a subagent also sends it when its program dies."""
+    return has_died and bool(state.inventory.list_items(WorkKind.SUBAGENT))
+
+
 def refuse_goal(state: State, _event: events.PromptAnswered) -> None:
     """Without late output, nobody would see a goal's turns."""
     if state.has_late_output or not state.traits.pursues_goals_alone:

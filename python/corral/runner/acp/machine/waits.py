@@ -3,7 +3,7 @@
 from corral.core.wire.decisions import EXPIRED
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine import effects, events, own_turns, stop_notes, stops, work
-from corral.runner.acp.machine.state import Reporting, State, Uncollected
+from corral.runner.acp.machine.state import Reporting, State
 from corral.runner.protocol.messages import PrepareRequest, RunResult
 from corral.runner.replies.markdown import format_duration
 
@@ -42,11 +42,6 @@ def find_notice(state: State, request: PrepareRequest) -> RunResult | None:
         return None
     has_retry = bool(notice.failure.safe_stop_ms)
     return notice if has_retry or request.sender == state.failed.sender else None
-
-
-def has_results_to_lose(state: State) -> bool:
-    """Whether the process must stay, although a new one would have newer settings."""
-    return state.has_open_work or isinstance(state.request.phase, Uncollected)
 
 
 def claim(state: State, event: events.Claimed) -> None:
