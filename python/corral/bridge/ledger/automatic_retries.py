@@ -56,6 +56,11 @@ async def release_pulls(failed_id: str, first_job: str, ghost: str, connection: 
         await connection.execute(SQL["release_pulls"], failed_id)
 
 
+async def is_announced(job_id: str, kind: str, connection: Connection) -> bool:
+    """Whether the job's sender has since been told of an own turn's retry after such a failure."""
+    return bool(await connection.fetchval(SQL["is_announced"], job_id, kind))
+
+
 async def store(failed_id: str, due_at: datetime, connection: Connection) -> None:
     """Call this in the transaction that ends the failed job."""
     request = await connection.fetchrow(_REQUESTS, [failed_id])

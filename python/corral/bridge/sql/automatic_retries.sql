@@ -78,6 +78,15 @@ SELECT EXISTS (
     SELECT FROM bridge_schedules AS s JOIN bridge_delegations AS d ON d.job_id = s.retry_job
      WHERE s.state = 'active' AND bridge_first_job(d) = $1 AND d.ghost = $2);
 
+-- name: is_announced
+-- Whether an agent's own turn has failed with the kind $2 since the message of job $1 was written,
+-- and its notice tells the same sender of a retry.
+SELECT EXISTS (
+    SELECT FROM bridge_delegations AS d
+      JOIN bridge_delegations AS own ON own.seq > d.seq AND own.ghost = d.ghost AND own.sender = d.sender
+     WHERE d.job_id = $1 AND own.origin = 'late' AND own.continue_at IS NOT NULL AND own.failure_kind = $2
+       AND bridge_conversation_key(own) = bridge_conversation_key(d));
+
 -- name: stored_jobs
 failed AS (
     SELECT failed_job AS job_id, retry_history[cardinality(retry_history)] = 'kill' AS is_kill,

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final, NamedTuple
 
-from corral.bridge import ports
+from corral.bridge import ports, wait_causes
 from corral.bridge.chat import retry_policy
 from corral.bridge.chat.retry_policy import Event, GiveUp
 from corral.bridge.connection import Connection
@@ -52,6 +52,14 @@ async def is_covered(run: JobRun, view: ports.TaskView) -> bool:
     return await run.lease.read_with(partial(automatic_retries.has_retry, job.first_job, job.ghost))
 
 
+async def is_announced(run: JobRun, kind: str, *, nothing_ran: bool) -> bool:
+    """Whether a message has failed behind an own turn, whose notice already announces the wait."""
+    job = run.job
+    if job.origin is not Origin.MESSAGE or not nothing_ran:
+        return False
+    return await run.lease.read_with(partial(automatic_retries.is_announced, job.job_id, kind))
+
+
 async def plan_retry(
     run: JobRun, view: ports.TaskView, *, did_no_work: bool
 ) -> Retry | GiveUp | None:
@@ -80,6 +88,9 @@ async def plan_retry(
     due_at = retry_policy.choose_time(history, failure, age, datetime.now(UTC))
     if isinstance(due_at, GiveUp):
         return due_at
+    if await is_announced(run, failure.kind, nothing_ran=failure.nothing_ran):
+        # This only replaces a placeholder.
+        return Retry(due_at, history, wait_causes.TEXTS[wait_causes.Cause.BEHIND_FAILURE])
     kind = retry_policy.find_kind(view.notice, failure)
     reason = texts.WAITS.get(kind, texts.WAITS[kinds.Kind.SERVER])
     wait = await _describe_wait(run, cause, due_at if failure.resets_at_ms else None)

@@ -176,7 +176,10 @@ async def _is_silent(run: JobRun) -> bool:
     if job.origin is Origin.SCHEDULE and job.intended is not State.DELIVERED:
         return await run.lease.read_with(partial(runs.is_outage_reported, job.job_id))
     if job.continue_at and not job.artifacts:
-        return is_same_outage(job.retry_history)
+        if is_same_outage(job.retry_history):
+            return True
+        kind = job.failure_kind or ""
+        return await automatic_retries.is_announced(run, kind, nothing_ran=bool(job.nothing_ran))
     return job.reason is Reason.NOTHING_TO_REPORT
 
 

@@ -45,6 +45,7 @@ def script_failures(agent):
         "limit": ("agent_error", limit),
         "progress": ("agent_error", replace(limit, actions=DONE, made_progress=True)),
         "outage": ("agent_error", Failure(safe_stop_ms=now_ms, is_outage=True)),
+        "unsent": ("agent_error", Failure(kind="server", safe_stop_ms=now_ms, nothing_ran=True)),
         "rate": ("agent_error", Failure(kind="rate_limit", safe_stop_ms=now_ms)),
         "after": ("agent_error", replace(limit, kind="rate_limit")),
         "days": ("agent_error", replace(limit, kind="rate_limit", resets_at_ms=now_ms * 2)),

@@ -24,6 +24,7 @@ from tests.contract.bridge.ledger.test_automatic_retries import (
     CROSS,
     DUE,
     IDLE,
+    NOTICE,
     SCHEDULES_DUE,
     WAITING,
     count_faults,
@@ -407,16 +408,16 @@ def stops(chat):
     return received
 
 
-async def fail_own_turn(chat, task, failed_ms=0):
-    """Let a turn fail that follows the latest request. Release 0.8 names no `task`."""
+async def fail_own_turn(chat, task, failed_ms=0, followed=-1):
+    """Let a turn fail that follows the request `followed`. Release 0.8 names no `task`."""
     context = await chat.ledger.fetchval("SELECT context_id FROM bridge_contexts")
     cursor = wall_ms()
     name = f"late-{cursor}"
     failure = Failure(kind="server", safe_stop_ms=failed_ms or cursor, task=task)
     view = ports.TaskView(name, context, ports.TaskState.FAILED, "It failed.")
     chat.agent.get_answers.append(ports.Task(replace(view, notice="agent_error", failure=failure)))
-    followed = chat.agent.sends[-1].message_id
-    chat.agent.late.put_nowait(ports.LateTask(cursor, name, context, "", followed, True, ALICE))
+    after = chat.agent.sends[followed].message_id
+    chat.agent.late.put_nowait(ports.LateTask(cursor, name, context, "", after, True, ALICE))
     await chat.wait_for_row("SELECT terminal_at FROM bridge_delegations WHERE task_id = $1", name)
 
 
@@ -512,6 +513,30 @@ async def test_a_message_that_has_failed_with_an_own_turn_follows_that_turns_ret
     await chat.wait_for_row(IDLE)
     own_turn, message = chat.agent.sends[2:]
     assert (own_turn.chat.task, message.text) == (task, "fail outage,ok")
+
+
+@pytest.mark.parametrize("has_placeholder", [False, True])
+async def test_the_own_turns_notice_also_announces_such_a_message(
+    chat, stops, may_respond, has_placeholder
+):
+    await chat.start(placeholder_after_s=0.01 if has_placeholder else 60)
+    may_respond.set()
+    await chat.ask("@scout reply tests")
+    may_respond.clear()
+    message = await chat.write("@scout fail unsent,unsent,ok")
+    await chat.wait_for(lambda: len(chat.prompts) == 2, "the message's attempt")
+    if has_placeholder:
+        await chat.wait_for_row(NOTICE, message)
+    await fail_own_turn(chat, chat.agent.sends[0].chat.task, followed=0)
+    may_respond.set()
+    await chat.outcome(message)
+    assert await chat.ledger.fetchval(WAITING) == 2
+    assert len(chat.find_posts("I will keep trying")) == 1
+    assert len(chat.find_posts("Waiting for the retry of an earlier")) == has_placeholder
+
+    # A message that is written after that notice gets its own.
+    await chat.outcome(await chat.write("@scout fail unsent"))
+    assert len(chat.find_posts("I will keep trying")) == 2
 
 
 async def test_such_a_message_does_not_run_if_that_retry_is_stopped(chat, stops):
