@@ -10,6 +10,7 @@ from functools import partial
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine import events, work
 from corral.runner.acp.machine.items import CallUpdate
+from corral.runner.acp.machine.signs import GOAL_PAUSE_MS, TIMER_DELAY_MS
 from corral.runner.supervision.process_table import Process
 from corral.runner.vendors.work_signs import Ended, Result, Started, Turn, TurnFailed
 
@@ -39,7 +40,7 @@ class Job:
     is_tracked: bool = False  # the agent starts a turn at its end
     due_s: float = 0.0
     has_outlived_turn: bool = False
-    end: str = ""  # how it has ended: finished, dismissed or killed
+    end: str = ""  # how it has ended: finished, dismissed, dropped or killed
     times_told: int = 0  # of its end, by the runner
     is_heard: bool = False  # its end, by the agent itself
 
@@ -293,6 +294,15 @@ class Agent:
         is_quiet = self.world.now_s > self.busy_s + QUIET_S and not (self.turn or self.list_steps())
         timers = self.list_alive(WorkKind.TIMER)[:1] if is_quiet else []
         return others + [timer for timer in timers if timer.due_s <= self.world.now_s]
+
+    def drop_late_timers(self):
+        """A timer fires within its limit, or right after a turn that has delayed it, or never."""
+        now_ms = self.world.now_s * 1000
+        if self.turn is not None or now_ms < self.busy_s * 1000 + GOAL_PAUSE_MS:
+            return
+        for timer in self.list_alive(WorkKind.TIMER):
+            if now_ms >= timer.due_s * 1000 + TIMER_DELAY_MS:
+                timer.end = "dropped"
 
     def end_job(self, job, end="finished"):
         job.end = end

@@ -180,3 +180,16 @@ def test_the_cancel_of_a_request_that_was_not_sent_spares_the_previous_ones_time
     claude.feed(events.PromptEnded("cancelled"))
     claude.settle()
     assert claude.state.closing is None
+
+
+def test_a_stopped_timer_that_a_long_prompt_has_delayed_gets_no_turn(claude):
+    claude.answer("delegate")
+    claude.answer("set_timer")
+    claude.stop("task2")
+    claude.begin()
+    claude.wait(600)
+    claude.take("finish")
+    claude.settle()
+    claude.wait(3)
+    claude.end(1)
+    assert claude.agent.turn.is_cancelled

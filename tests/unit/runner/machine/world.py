@@ -90,6 +90,10 @@ class World(Shell):
     def scan(self):
         return self.agent.list_processes(), False
 
+    def fire_timers(self, until_s):
+        super().fire_timers(until_s)
+        self.agent.drop_late_timers()
+
     def _take_step(self):
         outer = [step for step in self._list_outer_steps() if name_step(step) not in self.left_out]
         steps = self._list_inner_steps() * 3 + outer
