@@ -40,7 +40,10 @@ GOAL_TIMEOUT_S = 3.0
 
 
 class Connection:
-    """`process` is None until `start`. Methods raise `AgentError` and `OSError`."""
+    """The ACP connection to one process of an agent.
+
+    `process` is None until `start`. Methods raise `AgentError` and `OSError`.
+    """
 
     def __init__(self, agent: str, plan: AcpPlan, workplace: Workplace, launcher: Launcher) -> None:
         self.process: AgentProcess | None = None

@@ -84,8 +84,9 @@ class _Report(NamedTuple):
 
 
 class AcpRun(BaseRun):
-    """A cancel or a timeout ends the request's commands, and the agent stays if it confirms.
+    """One turn in a conversation: a request, or the answer to its question.
 
+    A cancel or a timeout ends the request's commands, and the agent stays if it confirms.
     After a failure the agent is gone when the run finishes, unless it has commands running.
     """
 
@@ -308,11 +309,9 @@ class AcpRun(BaseRun):
                 conversation.current.transcript.carry_notes(notes)
             return None
         question = conversation.question
-        if (
-            question is None
-            or mono_s() >= question.expires_at_s
-            or conversation.connection.has_exited
-        ):
+        if question is None or conversation.connection.has_exited:
+            return notice(RunOutcome.APPROVAL_EXPIRED)
+        if mono_s() >= question.expires_at_s:
             return notice(RunOutcome.APPROVAL_EXPIRED)
         return await self._apply_answer(conversation, question)
 
