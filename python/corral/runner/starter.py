@@ -366,15 +366,7 @@ class Starter:
                     self._store.save(record)
                     return Started(SteeringRun(pool, request, on_over), record)
                 case AcpPlan() | ExecPlan() if self._needs_voice_run(plan, request):
-                    from corral.runner.runs.voice_run import VoiceRun
-
-                    transcriber = self._find_transcriber(plan, request)
-                    voice = VoiceRun(transcriber, request, on_over, on_progress)
-                    run, record = self._start_agent(
-                        plan, request, record, voice.on_agent_over, voice.on_agent_progress
-                    )
-                    voice.attach(run)
-                    return Started(voice, record)
+                    return self._start_voice(plan, request, record, on_over, on_progress)
                 case AcpPlan() | ExecPlan():
                     run, record = self._start_agent(plan, request, record, on_over, on_progress)
                     return Started(run, record)
@@ -511,6 +503,23 @@ class Starter:
         if isinstance(plan, AcpPlan) or plan.voice.command is not None or request.chat is None:
             return False
         return voice_texts.has_voice_note(request.prompt, request.attachments)
+
+    def _start_voice(
+        self,
+        plan: ExecPlan | AcpPlan,
+        request: PrepareRequest,
+        record: RunRecord,
+        on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None],
+    ) -> Started:
+        from corral.runner.runs.voice_run import VoiceRun
+
+        voice = VoiceRun(self._find_transcriber(plan, request), request, on_over, on_progress)
+        run, record = self._start_agent(
+            plan, request, record, voice.on_agent_over, voice.on_agent_progress
+        )
+        voice.attach(run)
+        return Started(voice, record)
 
     def _start_agent(
         self,

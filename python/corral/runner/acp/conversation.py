@@ -415,5 +415,5 @@ class Conversation:
             case effects.FreeSession():
                 self._membership.on_session_freed(self)
             case effects.BeginClosing(has_turn):
-                self._start_closing()
+                self.closing = self._start_closing()
                 self._membership.on_close(self, has_turn)

@@ -34,7 +34,6 @@ LOADED_ON_DEMAND = {
     "corral.runner.runs.transcriber",
     "corral.runner.runs.wake",
     "difflib",
-    "lzma",
     "tomllib",
 }
 RUNNER_UNTIL_READY = """
