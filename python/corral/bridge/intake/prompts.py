@@ -180,7 +180,7 @@ async def compose_prompt(
     request.mergeable = batch.rules.merge_messages and not is_separate
     if request.thread_root and not request.reply_to and not isinstance(intent, Command):
         await prompt.add_thread_root(request.thread_root, await batch.get_links(request.room_id))
-    if any(link.asking for link in facts.open_requests):
+    if facts.links and any(link.asking for link in facts.open_requests):
         request.follows_ended_turn = await answers.follows_ended_turn(request, batch.store)
     if request.may_answer and (isinstance(intent, Answer) or answers.names_quoted_option(request)):
         links = await batch.get_links(request.room_id)
