@@ -140,6 +140,8 @@ class BareStand:
 
     def __enter__(self) -> Self:
         self.server.start()
+        # This empty connection also makes the baseline faster. asyncio allocates 256 KiB for each
+        # read, which glibc maps and unmaps until one such block has been freed whole.
         until(lambda: accepts(self.server.socket), START_S, "the bare server")
         return self
 
