@@ -24,7 +24,8 @@ def release_free_pages(connection: sqlite3.Connection, *, rewrite_max_bytes: flo
     if mode == _INCREMENTAL:
         script = f"PRAGMA incremental_vacuum({STEP_BYTES // page_bytes})"
     elif (pages - free) * page_bytes <= rewrite_max_bytes:
-        script = "PRAGMA auto_vacuum = INCREMENTAL; VACUUM"
+        # VACUUM makes a temporary copy of the whole database, which may not fit in memory.
+        script = "PRAGMA temp_store = FILE; PRAGMA auto_vacuum = INCREMENTAL; VACUUM"
     else:
         return False
     sqlite3.Connection.executescript(connection, script)  # `execute` would release only one page

@@ -56,7 +56,11 @@ _HARMLESS: Final = frozenset(
 
 
 class SqliteWriter:
-    """The only writer of one database file. Belongs to the event loop in which it is opened."""
+    """The only writer of one database file. Belongs to the event loop in which it is opened.
+
+    `temp_in_memory` keeps the undo data of statements and savepoints out of temporary files. Set it
+    only if no request changes more than a few MiB.
+    """
 
     def __init__(
         self,
@@ -67,6 +71,7 @@ class SqliteWriter:
         group_max: int = 64,
         busy_timeout_ms: int = 5000,
         journal_size_limit_bytes: int = JOURNAL_SIZE_LIMIT_BYTES,
+        temp_in_memory: bool = False,
     ) -> None:
         if group_max < 1:
             raise ValueError(f"group_max must be at least 1, not {group_max}")
@@ -77,6 +82,7 @@ class SqliteWriter:
         self._group_max = group_max
         self._busy_timeout_ms = busy_timeout_ms
         self._journal_size_limit_bytes = journal_size_limit_bytes
+        self._temp_in_memory = temp_in_memory
         self._backup_lock = threading.Lock()
         self._queue: SimpleQueue[Request[Any] | None] = SimpleQueue()  # None stops the thread
         # Used by the event loop:
@@ -317,6 +323,8 @@ class SqliteWriter:
             journal_size_limit_bytes=self._journal_size_limit_bytes,
             create=create,
         )
+        if self._temp_in_memory:  # after the migrations, which may be large
+            self._connection.execute("PRAGMA temp_store = MEMORY")
         self.version = int(self._connection.execute("PRAGMA user_version").fetchone()[0])
         self._wal_bytes = self._same_file()
         return self._connection

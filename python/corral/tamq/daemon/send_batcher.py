@@ -32,7 +32,8 @@ from corral.tamq.storage.rows import Message
 
 BATCH_MAX: Final = 256
 TOKEN_BYTES: Final = 16
-STATEMENT_ROWS: Final = (64, 16, 4, 1)  # few distinct statements, so that all stay prepared
+# Two statements insert any batch of up to 64 sends, and there are so few that all stay prepared.
+STATEMENT_ROWS: Final = (64, 56, 48, 40, 32, 24, 16, 8, 7, 6, 5, 4, 3, 2, 1)
 
 _log = logs.get("tamq.intake")
 _SQL = load_sql("corral.tamq", "sql/queue.sql")

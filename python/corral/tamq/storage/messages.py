@@ -69,6 +69,7 @@ def open_writer(path: Path) -> SqliteWriter:
         application_id=APPLICATION_ID,
         migrations=MIGRATIONS,
         journal_size_limit_bytes=WAL_MAX_BYTES,
+        temp_in_memory=True,  # or a batch's insert would copy each page that it changes to a file
     )
 
 

@@ -12,6 +12,9 @@ from corral.local.servers.wait import until_async
 
 SCHEMA = {"application_id": 7, "migrations": ["CREATE TABLE t (body BLOB);"]}
 SECRET = b"a private reply"
+FILL = "INSERT INTO t VALUES (zeroblob(2000000))"
+IN_FILE = 1  # values of `PRAGMA temp_store`
+IN_MEMORY = 2
 
 
 def make_like_release_0_2(path):
@@ -44,3 +47,18 @@ async def test_deleted_rows_leave_the_disk_without_new_work(tmp_path, monkeypatc
             rows[1]
         ]
     assert SECRET not in await asyncio.to_thread(path.read_bytes)
+
+
+@pytest.mark.parametrize("released", [False, True], ids=["new", "released"])
+async def test_temporary_data_is_in_memory_until_a_whole_file_is_rewritten(tmp_path, released):
+    path = tmp_path / "db"
+    async with SqliteWriter(path, **SCHEMA) as writer:
+        await writer.submit(lambda conn: conn.execute(FILL).rowcount)
+    if released:
+        await asyncio.to_thread(make_like_release_0_2, path)
+    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as conn:
+        conn.execute("DELETE FROM t")
+
+    async with SqliteWriter(path, temp_in_memory=True, **SCHEMA) as writer:
+        (store,) = await writer.submit(lambda conn: conn.execute("PRAGMA temp_store").fetchone())
+    assert store == (IN_FILE if released else IN_MEMORY)
