@@ -41,7 +41,8 @@ class Stage:
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
     cores_per_worker: int = 1
     folders: tuple[str, ...] = ()  # in tests/; by default the one named by the title
-    parts: tuple[str, ...] = ()  # folders with a pytest process of their own, in place of workers
+    parts: tuple[str, ...] = ()  # folders with a pytest process of their own
+    has_workers: bool = True
 
     @property
     def name(self) -> str:
@@ -69,10 +70,12 @@ OLDEST_CONTRACT = (
     "contract/bridge/ledger/test_admission.py", "contract/bridge/ledger/test_schema.py",
     "contract/gateway/test_stream.py", "contract/gateway/test_tasks.py",
 )  # fmt: skip
+# The turns fork pytest for each program that they start, which costs less in a small process.
+TURNS = "unit/runner/turns"
 # The longest stages come last. `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600, 2),
-    Stage("unit", 1200, 7),
+    Stage("unit", 1200, 7, parts=(TURNS,)),
     Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200, 3),
     Stage("crash", 10800, 17, spare_workers=2),
@@ -86,10 +89,9 @@ STAGES = (
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # Each of these is a single stage, so that no core idles between folders. Long tests come first.
 WITHOUT_VM = ("crash", "agents", "contract", "lint", "nix", "unit")
-# The turns fork pytest for each program that they start, which costs less in a small process.
-QUICK_PARTS = ("unit", "unit/cowboy", "unit/runner", "unit/runner/turns", "contract/bridge/ledger")
+QUICK_PARTS = ("unit", "unit/cowboy", "unit/runner", TURNS, "contract/bridge/ledger")
 SUITES = {
-    "quick": Stage("quick", 900, folders=WITHOUT_VM, parts=QUICK_PARTS),
+    "quick": Stage("quick", 900, folders=WITHOUT_VM, parts=QUICK_PARTS, has_workers=False),
     "ci": Stage("ci", 2400, folders=WITHOUT_VM, spare_workers=2),
 }
 
@@ -180,17 +182,20 @@ def divide_stage(stage: Stage, selection: Selection) -> list[list[str]]:
     tests = selection.tests.get(stage.title) or stage.paths
     if not selection.parallel:
         return [tests]
-    if not stage.parts:
+    options = []
+    if stage.has_workers:
         workers = max(1, suites.cores() // stage.cores_per_worker) + stage.spare_workers
         mode = "loadfile" if stage.by_file else "worksteal"
-        return [[f"-n{workers}", f"--dist={mode}", "--no-loadscope-reorder", *tests]]
+        options += [f"-n{workers}", f"--dist={mode}", "--no-loadscope-reorder"]
+    if not stage.parts:
+        return [[*options, *tests]]
+    options.append("--override-ini=console_output_style=classic")  # they share the terminal
     parts = [f"tests/{part}" for part in stage.parts]
     rest = [path for path in tests if path not in parts] + [f"--ignore={part}" for part in parts]
-    dots = "--override-ini=console_output_style=classic"  # the processes share the terminal
-    commands = [[dots, *rest]]
+    commands = [[*options, *rest]]
     for part in parts:
         nested = [f"--ignore={other}" for other in parts if other.startswith(f"{part}/")]
-        commands.append([dots, part, *nested])
+        commands.append([*options, part, *nested])
     return commands
 
 
