@@ -38,7 +38,8 @@ def is_from_its_chat(record: Followed, request: PrepareRequest) -> bool:
 
 def prepare_conversation(channel: Channel, record: Followed) -> None:
     """Tie a follow-up's conversation to the pull request's branch. Raises `OSError`."""
-    if channel.has_record(records.FOLLOW_UP):
+    # Release 0.9 expires the project's record, and leaves the other.
+    if channel.has_record(records.FOLLOW_UP) and channel.has_record(records.PROJECT):
         return
     channel.create()
     Lineage(channel, "").write_holding(

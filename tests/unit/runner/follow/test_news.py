@@ -14,6 +14,8 @@ from corral.runner.follow.views import Depth, View, add_reviews
 from corral.runner.forge.facts import Check, CheckState, Comment, Pull, Verdict
 from corral.runner.forge.status import Facts, make_status
 from corral.runner.protocol.messages import decode_event
+from corral.runner.storage.directories import Channel
+from corral.runner.storage.records import PROJECT
 from corral.runner.storage.spool import Spool
 
 MINUTE = 60_000
@@ -234,3 +236,11 @@ def test_a_job_runs_only_for_what_still_holds_and_allows_a_turn(tmp_path):
     assert prompt == texts.format_prompt(record, [f"review:{CHANGES.id}"])
     assert "EVIL" not in prompt
     assert (decide(record), record.turn_count) == ("", 1)
+
+
+def test_a_conversation_that_release_0_9_has_expired_gets_its_project_again(tmp_path):
+    channel = Channel(tmp_path, "follow-up")
+    turns.prepare_conversation(channel, RECORD)
+    channel.remove_records(PROJECT)
+    turns.prepare_conversation(channel, RECORD)
+    assert channel.read_record(PROJECT).get("name") == "shop"
