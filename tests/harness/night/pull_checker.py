@@ -17,6 +17,7 @@ from collections.abc import Iterator
 
 from tests.harness.night import checker
 from tests.harness.night.evidence import Evidence, Fact
+from tests.harness.night.plans import KILLS
 from tests.harness.night.pull_plans import AGAIN, FOLLOW_UPS, GUEST_ENTERS, REPLY_STOP, TURNS_MAX
 
 VISITOR = "visitor"
@@ -90,7 +91,10 @@ def check_events(night: Evidence) -> Iterator[str]:
             if count > len(night.before(report.at).select("began", kind)):
                 yield f"more turns and notices than events: {kind}"
     for count, retry in enumerate(night.select("resumed"), 1):
-        if count > len(night.before(retry.at).select("did", "due")):
+        skips = night.before(retry.at).select("did", "due")
+        # The short wait after a kill can end before the night skips it.
+        kills = night.before(retry.at - checker.CAUTION_S).select("did", *KILLS)
+        if count > len(skips) + len(kills):
             yield f"{retry.subject} was resumed, although no retry was due"
 
 

@@ -119,6 +119,7 @@ APPROVED = f"{OPEN}; began approved x; posted pull `lead` has approved it"
         ),
         (7, "more turns", f"{CANCELLED}; {TOLD}"),
         (7, "more turns", f"{OPEN}; did visit; {follow_up('fixa', 'review')}"),
+        (7, "no retry was due", f"{FAILED}; did restart; resumed fixa failed; posted a DONE-fixa"),
         (8, "prompted fixb", f"{CANCELLED}; began failed b; {follow_up('fixb', 'failed')}"),
         (8, "pushing fixa_push", f"{CANCELLED}; pushing fixa_push"),
         (9, "more than 5", f"{OPEN}; {FIVE}; began failed f; {follow_up('fixf', 'failed')}"),
