@@ -41,7 +41,7 @@ class Stage:
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
     cores_per_worker: int = 1
     folders: tuple[str, ...] = ()  # in tests/; by default the one named by the title
-    parts: tuple[str, ...] = ()  # folders with a pytest process of their own
+    parts: tuple[str, ...] = ()  # folders or files with a pytest process of their own
     has_workers: bool = True
 
     @property
@@ -72,6 +72,7 @@ OLDEST_CONTRACT = (
 )  # fmt: skip
 # The turns fork pytest for each program that they start, which costs less in a small process.
 TURNS = "unit/runner/turns"
+LONG_OUTAGE = "contract/local/test_several_machines.py"  # it waits for ten minutes
 # The longest stages come last. `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600, 2),
@@ -83,7 +84,7 @@ STAGES = (
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
     Stage("vm", 10800, 20, by_file=True, cores_per_worker=2),
-    Stage("contract", 7200, 23, spare_workers=1),
+    Stage("contract", 7200, 23, spare_workers=1, parts=(LONG_OUTAGE,)),
     Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))

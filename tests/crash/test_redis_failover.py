@@ -167,6 +167,7 @@ async def fail_over(site, seed):
     return promoted - killed, time.monotonic() - restored
 
 
+@pytest.mark.variant
 @pytest.mark.parametrize("backend", PAIRS, ids=str)
 async def test_with_replica_acknowledgement_each_message_has_one_reply(backend, tmp_path, seed):
     seeds = range(seed + PAIRS.index(backend), seed + FAILOVERS, len(PAIRS))

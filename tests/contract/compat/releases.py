@@ -1,13 +1,17 @@
 """The files of earlier releases, from the repository's history."""
 
+import compileall
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests import suites
+from tests.harness.conda import TOOLS
 from tests.lint.repository import ROOT
+from tests.vm.cache import locked
 
 RELEASES = {
     "0.1": "49778de",
@@ -41,11 +45,17 @@ def sample_since(first, *marks):
     return [first, *between, pytest.param(newest, marks=marks or later)]
 
 
-def sample_restores(first, in_ci):
-    """Return each release since `first`, in place and from a backup. The seed picks a backup."""
-    in_place = [(name, False) for name in list_since(first)]
-    restored = suites.mark_variants((name, True) for name in list_since(first))
-    return [*suites.mark_cases(in_place, (in_ci, False), pytest.mark.suite("ci")), *restored]
+def sample_restores(first, in_ci, always):
+    """Return each release since `first`, in place and from a backup.
+
+    Every run has those in `always` in place. The seed picks a backup, and some of the others.
+    """
+    names = list_since(first)
+    in_place = [(name, False) for name in always]
+    others = suites.mark_variants(((name, False) for name in names if name not in always), every=6)
+    restored = suites.mark_variants((name, True) for name in names)
+    in_place = suites.mark_cases(in_place, (in_ci, False), pytest.mark.suite("ci"))
+    return [*in_place, *others, *restored]
 
 
 def read_version(import_root):
@@ -57,3 +67,16 @@ def extract_release(name, folder, *paths):
     git = ["git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", RELEASES[name]]
     archive = subprocess.check_output([*git, *paths])
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+
+
+def install_release(name, folder):
+    """Copy `python/corral` from a compiled copy, which spares each journey several seconds."""
+    compiled = TOOLS / f"corral-{RELEASES[name]}"
+    with locked(compiled.with_suffix(".lock")):
+        if not compiled.exists():
+            unfinished = compiled.with_suffix(".new")
+            unfinished.mkdir(exist_ok=True)
+            extract_release(name, unfinished, "python/corral")
+            compileall.compile_dir(unfinished, quiet=1)
+            unfinished.rename(compiled)
+    shutil.copytree(compiled / "python", folder / "python", dirs_exist_ok=True)

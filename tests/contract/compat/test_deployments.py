@@ -21,7 +21,7 @@ from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import left_behind
 from tests.contract.agents import create_repository
-from tests.contract.compat.releases import NEWEST, extract_release, sample_restores, sample_since
+from tests.contract.compat.releases import NEWEST, install_release, sample_restores, sample_since
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.contract.local.test_account import BOT, accept_chat, alice, ask, bot, server
 from tests.contract.local.test_chat_agent import completion, model_api
@@ -61,7 +61,7 @@ def release(request):
 @pytest.fixture
 def shell(release, reachable):
     """A shell in which the release is installed. Its systemctl starts nothing."""
-    extract_release(release, reachable, "python/corral")
+    install_release(release, reachable)
     stub = reachable / "bin/systemctl"
     stub.parent.mkdir()
     stub.write_text("#!/bin/sh\nprintf '%s=inactive\\n' ActiveState SubState UnitFileState\n")
@@ -83,7 +83,7 @@ def upgrade(shell):
 
 def roll_back(shell, release):
     shutil.rmtree(shell.folder / "python/corral")
-    extract_release(release, shell.folder, "python/corral")
+    install_release(release, shell.folder)
 
 
 @contextmanager
@@ -132,7 +132,10 @@ def install_service(shell, url):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("release", "from_backup"), sample_restores("0.4", NEWEST))
+@pytest.mark.parametrize(
+    ("release", "from_backup"),
+    sample_restores("0.4", in_ci=NEWEST, always=("0.4", "0.5", NEWEST)),  # 0.5 added the claim
+)
 async def test_a_service_keeps_its_account_session_and_clone(
     release, shell, server, bot, alice, from_backup
 ):

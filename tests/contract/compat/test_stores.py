@@ -24,6 +24,7 @@ from tests.contract.compat.releases import (
     NEWEST,
     RELEASES,
     extract_release,
+    install_release,
     sample_restores,
     sample_since,
 )
@@ -39,7 +40,8 @@ RELEASED_UP = "import sys; from corral.local import up; up.main(sys.argv[2:])"
 def release(request, tmp_path_factory):
     """The import root of a release, from the repository's history."""
     folder = tmp_path_factory.mktemp("release")
-    extract_release(request.param, folder, "python/corral", "examples")
+    install_release(request.param, folder)
+    extract_release(request.param, folder, "examples")
     return str(folder / "python")
 
 
@@ -165,7 +167,7 @@ def open_shells(release, folder):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("release", "from_backup"),
-    sample_restores("0.1", "0.1"),
+    sample_restores("0.1", in_ci="0.1", always=RELEASES),
     indirect=["release"],
 )
 def test_open_work_finishes_and_finished_work_stays(release, reachable, from_backup):

@@ -17,7 +17,7 @@ from corral.local.servers.supervisor import left_behind
 from corral.local.stack.topology import passable_base
 from corral.local.stack.trial_room import find_room
 from tests import suites
-from tests.contract.compat.releases import extract_release
+from tests.contract.compat.releases import install_release
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.unit.local.test_stores import follow_reset_steps
@@ -179,6 +179,7 @@ def test_a_lost_generated_file_is_replaced(shell, name, lose):
     assert ("senders" in shell.printed) == (name == "webhook_secret")
 
 
+@pytest.mark.variant
 @pytest.mark.parametrize("lose", [remove, empty, overwrite])
 def test_a_lost_ledger_stops_only_its_agent(shell, lose):
     ledger = find(shell, LEDGER)
@@ -268,7 +269,7 @@ def test_a_store_that_the_user_unlists_starts_empty(shell, name):
 
 @pytest.mark.timeout(600)
 def test_the_stores_of_a_release_without_the_list_are_protected(tmp_path):
-    extract_release("0.7", tmp_path, "python/corral")
+    install_release("0.7", tmp_path)
     with use_deployment(PYTHONPATH=str(tmp_path / "python")) as shell:
         for name in ESSENTIAL:
             path = find(shell, name)

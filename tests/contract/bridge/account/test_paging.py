@@ -74,7 +74,9 @@ async def write_during_slow_admission(stack, say, count, *, is_killed):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("encrypted", [False, True])
+@pytest.mark.parametrize(
+    "encrypted", [False, pytest.param(True, marks=pytest.mark.variant(every=5))]
+)
 async def test_messages_run_once_through_slow_admissions_and_an_outage(seed, encrypted):
     rng = random.Random(seed)
     sent = []
