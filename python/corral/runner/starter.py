@@ -41,7 +41,6 @@ from corral.runner.protocol.plan import (
     run_environment,
 )
 from corral.runner.replies.outcome import FOLDER_MISSING
-from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.replies.redaction import Secrets
 from corral.runner.runs.exec_run import EchoRun, ExecRun, RefusedRun
 from corral.runner.sandbox.confinement import LIVE_SESSION, UNAVAILABLE, Grant
@@ -85,6 +84,12 @@ def source_of(turn: str) -> str:
 def _has_own_run(request: PrepareRequest) -> bool:
     """Whether it is a command that needs no warm agent. An answer never is."""
     return request.order.last_command in _OWN_RUNS and request.approval in (None, STEER_ID)
+
+
+def _refuse_follow_up(request: PrepareRequest, on_over: Callable[[], None]) -> EchoRun:
+    from corral.runner.follow.turns import format_refusal
+
+    return _reply_at_once(format_refusal(request).encode(), on_over)
 
 
 def _reply_at_once(
@@ -333,7 +338,7 @@ class Starter:
         home = self._admit_follow_up(request)
         if home is None:
             self._store.save(record)
-            return Started(_reply_at_once(QUIET_REPLY.encode(), on_over), record)
+            return Started(_refuse_follow_up(request, on_over), record)
         if refusal := self._refuse_continuation(request):
             self._store.save(record)
             return Started(_reply_at_once(refusal.encode(), on_over, RefusedRun), record)

@@ -136,22 +136,23 @@ class Follower:
         event = request.origin.pull_event
         record = self._shelf.records.get(request.origin.pull)
         poller = self._pollers.get(record.project) if record else None
+        refusal = Verdict(reply=turns.format_refusal(request))
         if record is None or poller is None or event not in record.issued:
-            return Verdict(reply=QUIET_REPLY)
+            return refusal
         if event in record.started:
             if not poller.may_fix:
-                return Verdict(reply=texts.NOT_FOLLOWED)
+                return Verdict(reply=texts.NOT_CONTINUED)
             return Verdict(prompt=turns.continue_turn(record, request))
         is_fresh = poller.may_fix and await poller.refresh(record) is not None
         may_start = is_fresh and not await self._is_worked_on(record, but=channel)
         record = self._shelf.records.get(record.key)
         if record is None or event not in record.issued:
-            return Verdict(reply=QUIET_REPLY)
-        if not may_start:
+            return refusal
+        if not may_start:  # a later turn takes the event
             turns.return_event(self._shelf, record, event)
-        elif prompt := turns.start_turn(self._shelf, record, event):
-            return Verdict(prompt=prompt)
-        return Verdict(reply=QUIET_REPLY)
+            return Verdict(reply=QUIET_REPLY)
+        prompt = turns.start_turn(self._shelf, record, event)
+        return Verdict(prompt=prompt) if prompt else refusal
 
     def end_message(
         self,

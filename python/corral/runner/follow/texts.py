@@ -15,7 +15,10 @@ from corral.runner.forge.push_texts import format_branch, format_link
 
 NAMES_MAX: Final = 3
 NAME_MAX_CHARS: Final = 120
-NOT_FOLLOWED: Final = "I did not continue, because Corral no longer fixes this pull request."
+NOT_CONTINUED: Final = (
+    "I will not continue, because the pull request has ended or changed, "
+    "or Corral no longer fixes it."
+)
 NOT_RECORDED: Final = "No turn started, because Corral could not record it; ask the operator."
 _OBSTACLES: Final = {
     Obstacle.NO_PERSON: "no person's request has pushed it",

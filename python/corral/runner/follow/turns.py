@@ -12,6 +12,7 @@ from corral.runner.follow.shelf import Shelf
 from corral.runner.projects.lineage import Holding, Lineage
 from corral.runner.protocol.forge_route import FollowUp
 from corral.runner.protocol.messages import PrepareRequest
+from corral.runner.replies.quiet import QUIET_REPLY
 from corral.runner.storage import records
 from corral.runner.storage.directories import Channel
 
@@ -34,6 +35,11 @@ def is_from_its_chat(record: Followed, request: PrepareRequest) -> bool:
     if is_other_client or chat.pull_event not in record.issued:
         return False
     return is_audience(address.audience, chat.people)
+
+
+def format_refusal(request: PrepareRequest) -> str:
+    """Return the reply of a job with nothing to do. The chat expects a retry to continue."""
+    return texts.NOT_CONTINUED if request.origin.start_by_ms else QUIET_REPLY
 
 
 def prepare_conversation(channel: Channel, record: Followed) -> None:

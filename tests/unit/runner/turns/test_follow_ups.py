@@ -71,13 +71,13 @@ class Chat:
         assert (event.kind, late.channel) == (kind, b"general"), late.result
         return event, late.result.reply.decode()
 
-    async def run_job(self, event, steps, *others):
+    async def run_job(self, event, steps, *others, **chat):
         planned = self.shop.home / "private/next-steps"
         planned.write_text(steps)
         names = {"pull": event.pull, "pull_event": event.id, "session": event.conversation}
-        fields = message("ada", *others, unprompted=True, one_off=True, **names)
+        fields = message("ada", *others, unprompted=True, one_off=True, **names, **chat)
         reply = await self.runner.say("Follow up.", **fields)
-        assert planned.exists() == (reply == "NOTHING_TO_REPORT")
+        assert planned.exists() == reply.startswith(("NOTHING_TO_REPORT", "I will not continue"))
         planned.unlink(missing_ok=True)
         return reply
 
@@ -151,6 +151,8 @@ async def test_a_failure_and_a_review_are_mended_and_the_merge_ends_it(chat, moc
     mock.git("update-ref", "refs/heads/main", branch)
     mock.end_pull(1, "merged", "lead")
     assert "It was merged." in (await chat.hear("ended"))[1]
+    retried = await chat.run_job(second, "show cwd", start_by_ms=4 * 10**12)
+    assert retried.startswith("I will not continue, because the pull request has ended")
     assert MOVED in await chat.say("hello", task="third")
     assert not (await chat.list_pulls("ada")).entries
 
