@@ -20,6 +20,8 @@ ROUNDING_S = 60  # an agent may give a reset only to the minute
 def _list_stops(night: Evidence) -> Iterator[tuple[str, Fact]]:
     """Yield each task of which the chat says that it was stopped, with that post."""
     for post in night.search(STOPPED):
+        if "nothing was stopped" in post.text and night.after(post.at).search("^Ended: "):
+            continue  # the turn had finished, and that post confirms the stop of its work
         yield "main" if post.subject in ("", "!stop", "!retry") else post.subject, post
     for post in night.search("^Ended: "):
         for step in re.findall(STEP, post.text):

@@ -12,6 +12,7 @@ STOP = f"{WAIT}; did !stop; posted main Canceled by you."
 PUSH = "asked main_push; started main_push; finished main_push"
 END = f"{PUSH}; answered main; posted main DONE-main"
 LATE = f"did main; started main_tests; {END}; finished main_tests"
+TOO_LATE = f"{END}; did !stop; posted main Canceled by you, but nothing was stopped."
 TIMER = "fired earlier_timer"
 
 
@@ -26,6 +27,7 @@ def judge(story, rules=checker.RULES):
         f"did queued; {DUE}; {END}; asked queued_push; posted queued DONE-queued",
         f"started earlier_server; {STOP}; finished earlier_server",
         f"{STOP}; did !retry; {END}",
+        f"{TOO_LATE}; asked main; posted !stop Ended: `step main_tests`.",
         f"{LATE}; heard main_tests",
         f"{LATE}; posted main `step main_tests` has ended.",
         "did main; set main_timer; did restart; posted main Its background work was running",
@@ -43,6 +45,7 @@ def test_a_good_night_breaks_no_rule(story):
         (1, "finished main_tests", f"{STOP}; finished main_tests"),
         (1, "asked main_push", f"{STOP}; asked main_push"),
         (1, "asked main_push", f"posted !stop Ended: `step main_tests`.; {END}"),
+        (1, "finished main_tests", f"{TOO_LATE}; finished main_tests"),
         (1, "fired main_timer", f"{STOP}; fired main_timer"),
         (1, "asked main_push", f"{STOP}; {TIMER}; {END}"),
         (1, "asked main_push", f"{STOP}; asked main_push; {TIMER}; {END}"),
