@@ -145,6 +145,10 @@ def test_postgres_data_is_reopened_by_the_version_that_wrote_it(reachable):
         with server:
             server.prepare()
             assert (server.data / "postmaster.pid").read_text().startswith(f"{server.pid}\n")
+    # A pid that is free now may be taken before the server starts.
+    (server.data / "postmaster.pid").write_text(f"{other.pid}\n{server.data}\n")
+    server.prepare()
+    assert not (server.data / "postmaster.pid").exists()
     (server.data / "PG_VERSION").write_text("14\n")
     with pytest.raises(UnavailableError, match=r"PostgreSQL 14 wrote .*postgresql-14"):
         postgres.choose_postgres(server.directory)

@@ -248,21 +248,25 @@ class PostgresServer(ServerProcess):
     def _remove_stale_locks(self) -> None:
         """PostgreSQL refuses a lock file that is empty, or whose pid another process has by now.
 
-        Both happen after a power cut. It handles the lock of a pid that no longer exists itself.
+        Both happen after a power cut, and a pid that is free now may be taken before the server
+        starts. Its shared memory still tells it of a killed server's children.
         """
         for lock in (self.data / "postmaster.pid", Path(f"{self.socket}.lock")):
             with contextlib.suppress(FileNotFoundError):
                 pid = lock.read_bytes().partition(b"\n")[0].lstrip(b"-")
-                if not pid.isdigit() or self._is_other_process(int(pid)):
+                if not pid.isdigit() or not self._may_be_server(int(pid)):
                     lock.unlink()
 
-    def _is_other_process(self, pid: int) -> bool:
+    def _may_be_server(self, pid: int) -> bool:
         """A server is named `postgres`, and works in its data directory."""
-        with contextlib.suppress(OSError):
+        try:
             if Path(f"/proc/{pid}/comm").read_bytes() != b"postgres\n":
-                return True
-            return not Path(f"/proc/{pid}/cwd").samefile(self.data)
-        return False
+                return False
+            return Path(f"/proc/{pid}/cwd").samefile(self.data)
+        except (FileNotFoundError, ProcessLookupError):
+            return False
+        except OSError:
+            return True
 
     def _make_reachable(self) -> None:
         """Copies the program next to the data if the unprivileged user cannot reach it."""
