@@ -73,6 +73,12 @@ OLDEST_CONTRACT = (
 # The turns fork pytest for each program that they start, which costs less in a small process.
 TURNS = "unit/runner/turns"
 LONG_OUTAGE = "contract/local/test_several_machines.py"  # it waits for ten minutes
+# These mostly wait too, and end at about the time when the emulated scenarios begin.
+LONG_IN_CONTAINERS = (
+    "vm/test_service_life.py",
+    "vm/test_unattended_service.py",
+    "vm/test_upgrade.py",
+)
 # The longest stages come last. `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600, 2),
@@ -83,7 +89,7 @@ STAGES = (
     Stage("agents", 10800, 15, spare_workers=3),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
-    Stage("vm", 10800, 20, by_file=True, cores_per_worker=2),
+    Stage("vm", 10800, 20, by_file=True, cores_per_worker=2, parts=LONG_IN_CONTAINERS),
     Stage("contract", 7200, 23, spare_workers=1, parts=(LONG_OUTAGE,)),
     Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
 )

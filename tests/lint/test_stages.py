@@ -330,5 +330,5 @@ def test_ci_repeats_a_stage_with_skipped_tests(checkout, monkeypatch):
 def test_the_vm_stage_leaves_each_worker_two_cores_for_its_guests(monkeypatch, cores, workers):
     monkeypatch.setattr(suites, "cores", lambda: cores)
     selection = stages.parse(["vm"])
-    [arguments] = stages.divide_stage(selection.stages[0], selection)
+    arguments, *_ = stages.divide_stage(selection.stages[0], selection)
     assert f"-n{workers}" in arguments
