@@ -11,7 +11,7 @@ if sys.argv[:1] == ["-m"] and not sys.flags.safe_path:
 
 from corral.renamed import Finder
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 # Every program imports this package before any module that exists only on Linux.
 if sys.platform != "linux":
