@@ -79,18 +79,18 @@ LONG_IN_CONTAINERS = (
     "vm/test_unattended_service.py",
     "vm/test_upgrade.py",
 )
-# The real agents come early, because CI runs few of their tests. The longest stages come last.
+# The stages that CI covers least come early, so that a failure shows soon.
 # `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600, 2),
-    Stage("agents", 10800, 15, spare_workers=3),
-    Stage("unit", 1200, 7, parts=(TURNS,)),
-    Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
-    Stage("nix", 1200, 3),
     Stage("crash", 10800, 17, spare_workers=2),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
     Stage("vm", 10800, 20, by_file=True, cores_per_worker=2, parts=LONG_IN_CONTAINERS),
+    Stage("agents", 10800, 15, spare_workers=3),
+    Stage("unit", 1200, 7, parts=(TURNS,)),
+    Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
+    Stage("nix", 1200, 3),
     Stage("contract", 7200, 23, spare_workers=1, parts=(LONG_OUTAGE,)),
     Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
 )
