@@ -1,7 +1,7 @@
 """A pull request's event is one turn or notice in a real room, wherever the chat's side is killed.
 
 The test plays the runner: it adds the events to the outbox, as cowboy would. The real runner does
-not know the pull request, so it has nothing to report in each turn.
+not know the pull request, so each turn ends quietly, and a retry says that it will not continue.
 """
 
 import itertools
@@ -22,6 +22,7 @@ from corral.gateway.crashpoints import LATE
 from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.gateway import GATEWAY, SOURCE
+from corral.runner.follow.texts import NOT_CONTINUED
 from tests.crash.test_chain_acp import room
 from tests.crash.test_chain_continuations import make_due
 from tests.harness.bridge.homeserver import ready_to_start
@@ -145,5 +146,7 @@ async def test_each_event_is_one_turn_or_notice_and_a_stop_is_final(chain, room,
     assert (await room.final("News late."))["body"].endswith(pull_texts.STOPPED)
     assert await runner.list_turns() == turns
     assert [post["msgtype"] for post in room.posts("News calm")] == ["m.notice"] * len(KILLS)
-    assert (len(room.posts("News ready")), room.posts("Pull request 12:")) == (1, [])
+    assert len(room.posts("News ready")) == 1
+    (retry,) = room.posts("Pull request 12:")
+    assert retry["body"].endswith(NOT_CONTINUED)
     assert len(room.posts("no more work")) == 1
