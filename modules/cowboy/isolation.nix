@@ -55,6 +55,7 @@ let
       # when `isolate` is turned off, because runs then have no proof to show.
       ${keyUnit agent} = {
         description = "Key for the posts of agent ${agent}";
+        startLimitIntervalSec = 0;
         script = "head -c 33 /dev/urandom | base64 -w 0 >${keyFile agent}";
         serviceConfig = import ../common/strict.nix // {
           Type = "oneshot";

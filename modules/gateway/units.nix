@@ -131,6 +131,7 @@ in
           description = "Generate the gateway's client tokens";
           # A restart propagates to dependent units. A stop and a start would leave them stopped.
           stopIfChanged = false;
+          startLimitIntervalSec = 0;
           environment.TOKENS = lib.concatStringsSep " " derived.made;
           unitConfig.RequiresMountsFor = [ derived.tokens ];
           script = builtins.readFile ../common/make-tokens.sh;

@@ -39,6 +39,7 @@ in
       ];
       # A restart propagates to dependent units. A stop and a start would leave them stopped.
       stopIfChanged = false;
+      startLimitIntervalSec = 0;
       environment = {
         NAMESPACE = cfg.namespace.name;
         RULES = "/etc/cowboy/namespace.nft";

@@ -96,13 +96,19 @@ is_acl_current() (
 
 read_property() { systemctl show "--property=$1" --value "$2"; }
 
+# A unit that waits for another is still inactive. Its job is read first, because that can end.
+is_running_or_queued() {
+  [[ $(systemctl list-jobs --no-legend "$1") =~ \ (start|restart)\  ]] ||
+    [[ $(read_property ActiveState "$1") =~ ^(active|activating|reloading)$ ]]
+}
+
 # If the restart fails, systemd leaves the dependent units stopped. Record the running ones, to
 # start them later. If a switch or a boot has failed to start them already, record the enabled ones.
 note_holders() {
   local unit state=
   [ -e "$HELD" ] || state=$(read_property ActiveState "$RESTART")
   for unit in $(read_property RequiredBy "$RESTART"); do
-    if [[ $(read_property ActiveState "$unit") =~ ^(active|activating|reloading)$ ]]; then
+    if is_running_or_queued "$unit"; then
       printf '%s\n' "$unit"
     elif [[ $state =~ ^(failed|activating)$ && $(read_property WantedBy "$unit") ]]; then
       printf '%s\n' "$unit"

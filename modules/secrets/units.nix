@@ -141,6 +141,7 @@ in
           wantedBy = [ "multi-user.target" ];
           # A restart propagates to dependent units. A stop and a start would leave them stopped.
           stopIfChanged = false;
+          startLimitIntervalSec = 0;
           restartTriggers = [
             acl
             table

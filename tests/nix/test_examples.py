@@ -91,6 +91,15 @@ def test_units_with_secrets_require_the_secrets_unit(file: str) -> None:
     assert "cowboy-secrets.service" in host["requires"]["redis-cowboy"]
 
 
+@pytest.mark.parametrize("file", EXAMPLES)
+def test_no_service_that_another_needs_has_a_start_limit(file):
+    """Changes in quick succession would reach it, and leave the others stopped."""
+    host = example(file)
+    needed = {unit for key in ("requires", "bindsTo") for one in host[key].values() for unit in one}
+    ours = [unit for unit in sorted(needed) if re.match(r"(cowboy|corral|a2a)-.*\.service", unit)]
+    assert [unit for unit in ours if "StartLimitIntervalSec=0" not in host["units"][unit]] == []
+
+
 def _secrets(host: dict[str, Any]) -> list[str]:
     lines: list[str] = host["etc"]["cowboy/secrets.list"].splitlines()
     return lines

@@ -25,6 +25,7 @@ ACL = (
 # Restarts as systemd does: one after the other, and where it fails none of its holders is started.
 SYSTEMCTL = """#!/bin/bash
 case $* in
+  list-jobs*) grep -s " ${{@: -1}} " {place}/jobs || true; exit ;;
   "show --property=RequiredBy"*) echo redis-cowboy.service cowboy-a.service stopped.service; exit ;;
   "show --property=WantedBy"*) [[ $* == *stopped* ]] || echo multi-user.target; exit ;;
   "show --property=ActiveState"*stopped.service) echo inactive; exit ;;
@@ -311,6 +312,21 @@ def test_with_a_full_disk_each_attempt_ends_and_a_later_one_starts_the_units(pla
     sync.unlink()
     assert watch(place).returncode == 0
     assert place.restarts == [RESTART, RESTART, START]
+
+
+@pytest.mark.suite("quick")
+def test_a_unit_that_waits_for_its_start_is_started_after_a_failed_restart(place):
+    place.good()
+    place.replaced("redis-agent-a")
+    place.file("state").write_text("inactive\n")
+    jobs = place.file("jobs")
+    jobs.write_text("7 cowboy-a.service start waiting\n8 stopped.service stop running\n")
+    secret = place.file("secrets/redis-agent-a")
+    place.meanwhile(f"rm {jobs}; echo short >{secret}")
+    assert watch(place).returncode == 75
+    place.meanwhile(f"echo {GOOD} >{secret}")
+    assert watch(place).returncode == 0
+    assert place.restarts == [RESTART, RESTART, "--no-block start cowboy-a.service"]
 
 
 def test_after_a_kill_or_a_rollback_the_remaining_units_start(place: Place) -> None:

@@ -51,6 +51,14 @@ def pinged(user: str, secret: str) -> str:
     return machine.succeed(f"REDISCLI_AUTH=$(cat {secret}) ip netns exec cowboy-ns {ping}")
 
 
+def add_condition(unit: str, command: str) -> None:
+    """The unit starts only once the command has succeeded."""
+    folder = f"/run/systemd/system/{unit}.service.d"
+    text = f'[Service]\nExecStartPre=/bin/sh -c "{command}"'
+    machine.succeed(f"mkdir -p {folder}; echo '{text}' >{folder}/condition.conf")
+    machine.succeed("systemctl daemon-reload")
+
+
 with subtest("everything is up"):
     for unit in UNITS:
         machine.wait_for_unit(f"{unit}.service")
@@ -64,6 +72,17 @@ with subtest("a password that is deleted just before a check ends is generated a
     machine.wait_until_succeeds("systemctl show -p SubState cowboy-rotate | grep start-post")
     machine.succeed(f"rm {REDIS}/redis-operator; touch /run/go")
     machine.wait_for_file(f"{REDIS}/redis-operator", timeout=120)
+
+with subtest("an agent that waits for Redis comes back after a failed restart"):
+    add_condition("redis-cowboy", "while test -e /run/slow; do sleep 0.1; done")
+    add_condition("cowboy-secrets", "test ! -e /run/refused")
+    machine.succeed(f"touch /run/slow; rm {REDIS}/redis-operator")
+    machine.wait_until_succeeds(f"test -e {REDIS}/redis-operator -a ! -e /run/cowboy-rotate/held")
+    machine.wait_until_succeeds("systemctl list-jobs cowboy-scout.service | grep waiting")
+    machine.succeed(f"touch /run/refused; rm {REDIS}/redis-operator")
+    machine.wait_until_succeeds("journalctl -u cowboy-rotate | grep 'will retry'")
+    machine.succeed("rm /run/slow /run/refused")
+    machine.wait_until_succeeds("systemctl is-active cowboy-scout", timeout=300)
 
 with subtest("each secret is replaced, one after the other, while mentions flow"):
     machine.succeed(f"umask 077; mkdir {BEFORE}; cp {' '.join(SECRETS)} {BEFORE}")
