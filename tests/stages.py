@@ -91,7 +91,7 @@ STAGES = (
     Stage("unit", 1200, 7, parts=(TURNS,)),
     Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200, 3),
-    Stage("contract", 7200, 23, spare_workers=1, parts=(LONG_OUTAGE,)),
+    Stage("contract", 7200, 23, spare_workers=2, parts=(LONG_OUTAGE,)),
     Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
