@@ -31,7 +31,8 @@ TIMER_S = 130.0  # the real Claude fires a timer of a minute within this time
 FACTS_MAX = 500  # a night with more goes round in circles
 OPEN = """SELECT count(*), extract(epoch FROM min(retry_at))::float8,
                  (SELECT count(*) FROM bridge_room_notices WHERE room_id = $1 AND done_at IS NULL)
-                 + (SELECT count(notice_pending) FROM bridge_delegations WHERE room_id = $1)
+                 + (SELECT count(notice_pending) FROM bridge_delegations WHERE room_id = $1),
+                 bool_or(wait_cause = 'conversation')
             FROM bridge_delegations WHERE room_id = $1 AND terminal_at IS NULL"""
 DUE = """UPDATE bridge_delegations AS d SET retry_at = now() FROM bridge_delegations AS planned
           WHERE (SELECT true FROM bridge_intake FOR UPDATE) AND planned.job_id = d.job_id
@@ -66,6 +67,7 @@ class Night:
         self._open_jobs = 0
         self._retry_at: float | None = None  # of the first retry that waits
         self._notices = 0
+        self._waits_at_runner = False  # a message waits for a turn that is no request
         self._busy_at = 0.0
         self._fault = ""  # the latest that has failed a turn
 
@@ -137,7 +139,7 @@ class Night:
 
     async def _look(self) -> None:
         counts = await self._stack.pool.fetchrow(OPEN, self._room)
-        self._open_jobs, self._retry_at, self._notices = counts
+        self._open_jobs, self._retry_at, self._notices, self._waits_at_runner = counts
         if self._open_jobs or self._notices:
             self._busy_at = time.time()
         events = list(self._stack.person.timeline.get(self._room, ()))
@@ -321,6 +323,13 @@ class Night:
             await self._watch(lambda seen: self._open_jobs > open_jobs or seen.search("^Schedule "))
         if task in ("queued", "guest"):
             await self._watch(lambda _: self._open_jobs > open_jobs)
+            if not open_jobs:
+                await self._watch(lambda seen: self._has_reached_runner(task, seen))
+
+    def _has_reached_runner(self, task: str, seen: Evidence) -> bool:
+        """Only then can the agent's own turn hold a message back."""
+        was_asked = bool(seen.select("asked", *plans.OTHER_TASKS[task]))
+        return was_asked or self._waits_at_runner or not self._open_jobs
 
     async def _say(self, name: str, text: str) -> None:
         person = self._stack.guest if name == "guest" else self._stack.person
