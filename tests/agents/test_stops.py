@@ -102,9 +102,14 @@ async def test_a_script_of_codex_does_not_go_on_to_its_next_command(lab):
 
 
 def has_cancelled_reaction(lab):
-    """Whether Claude has taken up a command's end, and was interrupted there."""
+    """Whether Claude has taken up a command's end, and was interrupted or ended there.
+
+    The runner ends the program if it takes a hook's process for a command of the stopped task.
+    """
     sessions = lab.root.glob("home-claude/.claude/projects/*/*.jsonl")
-    pattern = rb'(?s)<task-notification>.*"dequeue".*\[Request interrupted by user\]'
+    pattern = rb'(?s)<task-notification>.*"dequeue"'
+    if is_running(lab, "stream-json"):
+        pattern += rb".*\[Request interrupted by user\]"
     return any(re.search(pattern, session.read_bytes()) for session in sessions)
 
 

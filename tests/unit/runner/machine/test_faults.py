@@ -6,7 +6,7 @@ from corral.core.wire.chats import Chat
 from corral.core.wire.work import WorkKind
 from corral.runner.acp.machine import events
 from corral.runner.acp.machine.state import Settings
-from tests.unit.runner.machine.agent import CLAUDE, CODEX, TIMER_S, Agent, Job
+from tests.unit.runner.machine.agent import CLAUDE, CODEX, TIMER_S, Agent, Job, ModelTurn
 from tests.unit.runner.machine.world import World
 
 
@@ -106,6 +106,23 @@ def test_a_reaction_that_overtakes_the_response_to_a_cancel_is_cancelled(claude)
     claude.resume(claude.sequences[0])
     claude.take("confirm_cancel", "begin_turn", "read_response")
     assert claude.agent.turn.is_cancelled
+
+
+@pytest.mark.parametrize("has_wanted_news", [False, True])
+def test_a_reaction_without_a_start_is_cancelled_unless_it_has_other_news(claude, has_wanted_news):
+    claude.answer("track_command")
+    claude.begin("track_command")
+    if has_wanted_news:
+        claude.end(0)
+    claude.take("cancel_request")
+    claude.resume(claude.sequences[0])
+    claude.take("confirm_cancel")
+    claude.agent.unsent.clear()  # Claude goes on without becoming idle
+    claude.agent.turn = ModelTurn("own", "task2", list(claude.agent.news))
+    claude.take("read_response")
+    while claude.sequences:
+        claude.resume(claude.sequences[0])
+    assert claude.agent.turn.is_cancelled is not has_wanted_news
 
 
 def test_a_stopped_timer_that_must_outlive_its_stop_gets_no_turn(claude):

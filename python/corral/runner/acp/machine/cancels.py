@@ -143,6 +143,8 @@ def check_agent(state: State, event: events.CancelAwaited) -> None:
     if not state.request.has_stop_reason:
         state.emit(effects.Then(events.CloseRequested()))
         return
+    if _may_hide_reaction(state):
+        state.emit(effects.InterruptTurn())
     if event.cancel.expects_cost and state.request.result == "cancelled":
         state.emit(effects.AwaitCost())
     # A goal that the agent pursues only during prompts would take over the next one.
@@ -150,6 +152,19 @@ def check_agent(state: State, event: events.CancelAwaited) -> None:
     if has_had_goal and not state.traits.pursues_goals_alone:
         state.emit(effects.ClearGoal())
     state.emit(effects.Then(events.CancelFinished(event.cancel.scope)))
+
+
+def _may_hide_reaction(state: State) -> bool:
+    """Whether a turn that is only about stopped work may follow the prompt, with no sign of that.
+
+    Claude does not become idle in between if the work has ended before the prompt.
+    """
+    trigger = state.pending_trigger
+    if trigger is None or not isinstance(state.agent, Trailing):
+        return False
+    if state.inventory.list_items(WorkKind.SUBAGENT):  # it does not become idle then either
+        return False
+    return all(item.is_stopped for item in (trigger.item, *trigger.news))
 
 
 def finish_cancel(state: State, event: events.CancelFinished) -> None:
