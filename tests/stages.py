@@ -79,20 +79,20 @@ LONG_IN_CONTAINERS = (
     "vm/test_unattended_service.py",
     "vm/test_upgrade.py",
 )
-# The stages that CI covers least come early, so that a failure shows soon.
+# The stages that depend on third-party programs come early, so that a failure shows soon.
 # `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", 600, 2),
+    Stage("contract", 7200, 23, spare_workers=2, parts=(LONG_OUTAGE,)),
+    Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
+    Stage("agents", 10800, 15, spare_workers=3),
     Stage("crash", 10800, 17, spare_workers=2),
     # A worker runs two guests at once. An emulated guest that shares its core may never finish
     # booting, because systemd times out its services and starts them again.
     Stage("vm", 10800, 20, by_file=True, cores_per_worker=2, parts=LONG_IN_CONTAINERS),
-    Stage("agents", 10800, 15, spare_workers=3),
     Stage("unit", 1200, 7, parts=(TURNS,)),
     Stage("unit", 900, 1, floor=True, folders=OLDEST_UNIT),
     Stage("nix", 1200, 3),
-    Stage("contract", 7200, 23, spare_workers=2, parts=(LONG_OUTAGE,)),
-    Stage("contract", 2400, 2, floor=True, folders=OLDEST_CONTRACT),
 )
 FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # Each of these is a single stage, so that no core idles between folders. Long tests come first.

@@ -24,7 +24,7 @@ CONTRACT = ["contract", "contract (floor)"]
         ([], ["quick"], "quick"),
         (["--ci"], ["ci"], "ci"),
         (["--quick", "crash", "unit"], ["crash", "unit"], "quick"),
-        (["--full"], ["lint", "crash", "vm", "agents", *UNIT, "nix", *CONTRACT], "full"),
+        (["--full"], ["lint", *CONTRACT, "agents", "crash", "vm", *UNIT, "nix"], "full"),
         (["contract", "lint"], ["lint", *CONTRACT], "full"),
         (["unit (floor)"], ["unit (floor)"], "full"),
         (["unit", "-k", "a"], ["unit"], "full"),
@@ -39,7 +39,7 @@ def test_arguments_select_stages(arguments, names, suite):
 @pytest.mark.parametrize("target", ["moon", "tests", "tests/nowhere/test_x.py"])
 def test_an_unknown_stage_is_refused_with_the_list(target, capsys):
     assert stages.main([target]) == os.EX_USAGE
-    assert "the stages are: lint, crash, vm, agents, unit, nix, contract" in capsys.readouterr().err
+    assert "the stages are: lint, contract, agents, crash, vm, unit, nix" in capsys.readouterr().err
 
 
 def test_every_path_of_a_stage_exists():
