@@ -49,6 +49,7 @@ DRAINED_MAX_MS: Final = 2_500  # from an Enter until the composer is empty
 LATE_PASTE_MAX_MS: Final = 30_000  # a starting agent may read a paste long before it draws it
 TURN_START_MAX_MS: Final = 1_500  # from a submission until the agent shows that it works
 FIRST_TURN_MAX_MS: Final = 15_000  # the same, if the agent must first replace its start screen
+PASTE_MODE_MAX_MS: Final = 15_000  # from an agent's composer until it turns bracketed paste on
 READ_MAX_MS: Final = 5_000  # from an Enter until the program has read a line that was echoed
 UNREAD_MAX: Final = 64  # unread attempts remembered in case the daemon did not record them
 ENTERS_MAX: Final = 3
@@ -113,6 +114,7 @@ class Injector:
         self._paste_by_s = 0.0
         self._on_start_screen = profile.start_screen
         self._first_turn_by_s = 0.0
+        self._paste_mode_by_s: float | None = None
 
     async def readiness(self, wake: Wake | None) -> Readiness:
         try:
@@ -124,7 +126,10 @@ class Injector:
     async def _wait_for_redraw(self, wake: Wake | None) -> Readiness:
         """Return the readiness, allowing for an agent that has not yet drawn our paste or turn."""
         while True:
-            readiness, _ = self._assess(await self._port.sight(), wake)
+            sight = await self._port.sight()
+            readiness, _ = self._assess(sight, wake)
+            if is_bracketed(sight, self._profile):
+                self._paste_mode_by_s = None
             if readiness.pasted or readiness.state is Ready.DRAFT:  # the paste has appeared
                 self._paste_by_s = 0.0
             if readiness.reason == "working":  # the turn has started
@@ -132,7 +137,7 @@ class Injector:
                 self._first_turn_by_s = 0.0
             if readiness.reason != "ready":
                 return readiness
-            if self._clock.mono_s() < self._paste_by_s:
+            if self._clock.mono_s() < self._paste_by_s or self._awaits_paste_mode(sight):
                 return Readiness(Ready.BUSY, "unread_input")
             if wake is None:
                 return readiness
@@ -142,6 +147,14 @@ class Injector:
                     return Readiness(Ready.BUSY, "working")
                 return readiness
             await self._clock.sleep(POLL_MS / 1000)
+
+    def _awaits_paste_mode(self, sight: Snapshot) -> bool:
+        """Return whether the agent may still turn bracketed paste on, which keeps the newlines."""
+        if not self._profile.bracketed or is_bracketed(sight, self._profile):
+            return False
+        if self._paste_mode_by_s is None:
+            self._paste_mode_by_s = self._clock.mono_s() + PASTE_MODE_MAX_MS / 1000
+        return self._clock.mono_s() < self._paste_mode_by_s
 
     async def explain(self) -> dict[str, object]:
         """Return the screen, its readiness and the evidence, as the JSON of `tamq screen`."""

@@ -213,6 +213,33 @@ async def test_nothing_is_typed_into_a_start_screen_that_is_being_replaced(turn_
     assert (await injector.readiness(wake)).reason == "ready"  # only the first turn is slow
 
 
+class PasteModeComesLate(TurnStartsAfterPaste):
+    """Gemini CLI draws its composer before it turns bracketed paste on."""
+
+    def __init__(self):
+        self.screen, self.profile = recorded("gemini:idle")
+        self.bracketed = False
+
+    async def sight(self):
+        return Snapshot(screen=self.screen, bracketed=self.bracketed)
+
+
+@pytest.mark.parametrize("is_turned_on", [True, False])
+async def test_a_wake_waits_a_while_for_the_agents_bracketed_paste(is_turned_on):
+    port, clock, wake = PasteModeComesLate(), QuickClock(), wake_of("paste-501")
+    injector = Injector(port, port.profile, clock)
+    for _ in ("the start", "the return from an editor"):
+        assert (await injector.readiness(wake)).reason == "unread_input"
+        clock.advance(10)
+        assert (await injector.readiness(wake)).reason == "unread_input"
+        if not is_turned_on:
+            clock.advance(5)
+            assert (await injector.readiness(wake)).reason == "ready"
+        port.bracketed = True
+        assert (await injector.readiness(wake)).reason == "ready"
+        port.bracketed = False
+
+
 class StillStarting(TurnStartsAfterPaste):
     async def paste(self, paste, *, bracketed):
         """Read the paste without drawing it."""
