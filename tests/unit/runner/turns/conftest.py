@@ -17,9 +17,8 @@ from corral.runner.environment import Inheritance
 from corral.runner.prerequisites import find_missing
 from corral.runner.protocol.messages import Finished, Forget, Go, Late, Prepared, Refused
 from corral.runner.starter import Starter
-from corral.runner.supervision import launcher, processes
+from corral.runner.supervision import processes
 from corral.runner.supervision.store import RecordStore
-from corral.runner.supervision.verify_exit import Scanner
 from tests import suites
 from tests.unit.runner.runner_host import AGENT, WAIT_S, prepare_request
 from tests.unit.runner.test_plan import sources
@@ -156,8 +155,6 @@ def hide_older_processes(monkeypatch):
 
 @pytest.fixture
 async def runner(tmp_path, blockbuster, monkeypatch):
-    # A runner also kills descendants that belong to no run. Here those are other tests' servers.
-    monkeypatch.setattr(launcher, "Scanner", lambda _: Scanner(own_pid=-1))
     blockbuster.deactivate()  # the runner forks, so it has no threads for its file I/O
     if suites.current() == "quick":
         hide_older_processes(monkeypatch)
