@@ -276,7 +276,8 @@ class Run:
         A message whose session is gone is bound to another only when its wake is repeated.
         """
         keys = [(name, f"{name}-{n}") for n in range(self.trial.messages) for name in SESSIONS]
-        todo = [*keys, *self.rng.sample(keys, len(keys) // 2)]
+        last = keys.pop()  # a repeated message gives the last kill no work, so a new one goes last
+        todo = [*keys, *self.rng.sample(keys, len(keys) // 2), last]
         began, last_kill_s = time.monotonic(), max(self.trial.kills_s, default=0.0)
         for place, key in enumerate(todo, 1):
             # Spread the sends up to the last kill, so that even a fast machine has work then.
