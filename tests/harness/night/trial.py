@@ -160,13 +160,14 @@ class Night:
     ) -> bool:
         """Return whether the condition came true before the night fell quiet."""
         while len(self.evidence) < FACTS_MAX:
+            looked_at = time.time()  # a look that sends an approval may take seconds
             await self._look()
             if condition and condition(self.evidence):
                 return True
             if skips_waits and self._retry_at and await self._skip_wait():
                 continue
-            is_busy = time.time() < self._busy_at + PAUSE_S
-            if self._measure_silence_s() > max(quiet_s, self.stall_s if is_busy else 0):
+            is_busy = looked_at < self._busy_at + PAUSE_S
+            if looked_at - self.evidence[-1].at > max(quiet_s, self.stall_s if is_busy else 0):
                 break
             await wait.at(time.monotonic() + self.poll_s)
         return False
